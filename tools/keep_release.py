@@ -170,7 +170,7 @@ class Cluster:
         self.await_copies()
         state = view(self.hosts)
         (row,) = (one for one in state.volume_sets.values() if volume in one.names)
-        if state.nodes[row.owner].name != node:
+        if state.nodes[row.primary].name != node:
             self.run("volume", "move", volume, "--to", node)
 
     def prepare(self) -> None:

@@ -116,7 +116,7 @@ def _check_data_on_absent_nodes(
         row = groups_by_volume(view).get(name)
         if row is not None and members_of(view, row):
             continue
-        places = holders(view, name) if row is None else [row.owner]
+        places = holders(view, name) if row is None else [row.primary]
         for node in (name_of(view, one) for one in places if _is_absent(view, one, silent)):
             said = f"{name} is on {node}, whose node or engine does not answer"
             if row is not None and (row.may_have_other_writer or not row.is_lost):

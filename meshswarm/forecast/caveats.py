@@ -73,8 +73,8 @@ def why_down(end: View, spec: ServiceSpec, fate: ServiceForecast, lost: NodeId) 
 
 
 def _why_stuck(end: View, row: VolumeGroup, lost: NodeId) -> Caveat | None:
-    if row.owner != lost:
-        obstacle = why_cannot_start(end, row, row.owner)
+    if row.primary != lost:
+        obstacle = why_cannot_start(end, row, row.primary)
         return Caveat(Gap.CANNOT_START, obstacle, HELP) if obstacle else None
     if not (offers := [one.offer for one in row.standbys if one.offer]):
         state = "is on a server that is down" if whole_copies(end, row) else "is missing"

@@ -9,7 +9,7 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from attrs import evolve
 
 from meshswarm.features.standby.agent.promises import binding_of
-from meshswarm.features.standby.agent.streams.owner import STALL_MS
+from meshswarm.features.standby.agent.streams.primaries import STALL_MS
 from meshswarm.forecast.ideal import IdealManagers
 from meshswarm.forecast.outage_log import Meter, OutageLog
 from meshswarm.formats.wording import seconds, span
@@ -28,7 +28,7 @@ from meshswarm.store.topics.standby import (
     GroupReport,
     ReportDropped,
     ReportFenced,
-    ReportOwner,
+    ReportPrimary,
     ReportStandby,
     ReportSync,
 )
@@ -71,7 +71,7 @@ class SimulatedGroups:
         """Return why no task may start with the group's volumes now; "" if tasks may start."""
         row = self._ideal.view.volume_sets.get(group_id)
         if row is not None and row.is_ready and row.takeover is None:
-            return why_cannot_start(self._ideal.view, row, row.owner)
+            return why_cannot_start(self._ideal.view, row, row.primary)
         return (row.obstacle if row else "") or "its volumes are being set up"
 
     def alone_ms(self, group_id: str) -> None:
@@ -109,13 +109,13 @@ class SimulatedGroups:
     def _reports(self, row: VolumeGroup) -> Iterator[GroupReport]:
         yield from (ReportDropped(id=row.id, node_id=one) for one in row.dropped)
         takeover, last = row.takeover, snapshot_name(row.revision, 1, 0)
-        users = tasks_using(self._ideal.view, row.owner, row.changes) if row.changes else ()
+        users = tasks_using(self._ideal.view, row.primary, row.changes) if row.changes else ()
         is_free = not row.obstacle and all(t.status.state is not TaskState.RUNNING for t in users)
         kept = tuple(one.name for one in row.kept)
-        report = ReportOwner(id=row.id, node_id=row.owner, revision=row.revision, kept=kept)
+        report = ReportPrimary(id=row.id, node_id=row.primary, revision=row.revision, kept=kept)
         if takeover and row.is_seized:
             if not takeover.is_stopped:
-                yield ReportFenced(id=row.id, node_id=row.owner, takeover=takeover.number)
+                yield ReportFenced(id=row.id, node_id=row.primary, takeover=takeover.number)
         elif is_free and takeover and takeover.is_stopped and not takeover.snapshot:
             yield evolve(report, takeover=takeover.number, snapshot=last)
         elif is_free and not row.is_ready and not row.is_ended:
@@ -132,7 +132,7 @@ class SimulatedGroups:
         able = [one.node_id for one in fit if not row.obstacle] + [stream.sync]
         best = (one for one in (stream.heir, stream.sync, *able) if one in able)
         if (sync := next((one for one in best if one and one in self._up), None)) != stream.sync:
-            yield ReportSync(id=row.id, node_id=row.owner, round=stream.round, sync=sync)
+            yield ReportSync(id=row.id, node_id=row.primary, round=stream.round, sync=sync)
 
     def _of_standby(self, row: VolumeGroup, one: Standby, last: str) -> Iterator[ReportStandby]:
         takeover, now_ms = row.takeover, self._ideal.log_time_ms()
@@ -150,7 +150,7 @@ class SimulatedGroups:
             if silent_ms >= binding_of(row):
                 report = evolve(report, age_ms=age_ms, silent_ms=silent_ms, obstacle=one.obstacle)
                 yield evolve(report, takeover=takeover.number, snapshot=last)
-        elif one.obstacle or row.owner not in self._up or not row.is_ready:
+        elif one.obstacle or row.primary not in self._up or not row.is_ready:
             return
         elif takeover and takeover.target == one.node_id and takeover.snapshot and not one.offer:
             yield evolve(report, takeover=takeover.number, snapshot=takeover.snapshot)
@@ -165,7 +165,7 @@ class SimulatedGroups:
         for row in volume_groups_of(view, service):
             known, switch = self._before.volume_sets.get(row.id), row.last_switch
             dead = [one.node_id for one in row.standbys if one.node_id not in self._up]
-            if not has_leader and row.owner not in self._up:
+            if not has_leader and row.primary not in self._up:
                 yield f"no standby takes {row.title} over without a majority of the managers"
             elif not has_leader and dead:
                 lease = seconds(row.policy.lease_s)
@@ -179,7 +179,7 @@ class SimulatedGroups:
                 is_back = meter.short.since_ms is None and meter.short.longest_ms > 0
                 back = f"; the service is back after about {span(meter.short.longest_ms)}"
                 yield switched(view, row, switch) + (back if is_back else "")
-                if against := why_cannot_start(view, row, row.owner):
+                if against := why_cannot_start(view, row, row.primary):
                     yield f"the service stays down, since {against}"
             elif known and known.stream.sync and known.stream.sync not in self._up:
                 yield (

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from attrs import evolve, frozen
 
 from meshswarm.answers import Answer
-from meshswarm.features.standby.agent.streams.owner import STALL_MS
+from meshswarm.features.standby.agent.streams.primaries import STALL_MS
 from meshswarm.forecast import caveats
 from meshswarm.forecast.forecast import Question, forecast_with_view
 from meshswarm.forecast.forecast_result import ServiceForecast
@@ -177,7 +177,7 @@ def _groups(view: View, services: Sequence[Service]) -> list[VolumeGroup]:
 def _hosts_of(view: View, services: Sequence[Service]) -> list[NodeId]:
     """Return the running nodes that have tasks or data of these services."""
     used = {task.node_id for one in services for task in view.tasks_of(one.id) if task.is_live}
-    used |= {row.owner for row in _groups(view, services)}
+    used |= {row.primary for row in _groups(view, services)}
     return [x.id for x in view.sorted_nodes() if x.id in used and x.state is not NodeState.DOWN]
 
 
@@ -256,7 +256,7 @@ def _harms(cut: _Cut, services: Sequence[Service], no_majority: Caveat) -> Itera
 
 def _needed_for_leases(view: View, rows: Sequence[VolumeGroup], margin: _Margin) -> list[NodeId]:
     """Return the managers without which neither a leader nor the standbys could renew a lease."""
-    pairs = [(row.owner, copy.node_id) for row in rows for copy in row.standbys]
+    pairs = [(row.primary, copy.node_id) for row in rows for copy in row.standbys]
     standbys = {standby for _, standby in pairs}
     links = (frozenset(name_of(view, node_id) for node_id in pair) for pair in pairs)
     lacks_promise = any(link in margin.broken for link in links) or any(

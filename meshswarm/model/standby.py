@@ -287,7 +287,7 @@ class Stream:
     archive: Archive = Archive()
 
 
-@stored_as("VolumeSet")
+@stored_as("VolumeSet", primary="owner")
 @frozen(kw_only=True)
 class VolumeGroup:
     """A volume group in the store. It outlives its services, as their volumes do."""
@@ -295,7 +295,7 @@ class VolumeGroup:
     id: str
     names: tuple[str, ...]
     """The names of the volumes at the engine, sorted."""
-    owner: NodeId
+    primary: NodeId
     """The only node on which tasks may use the volumes."""
     policy: StandbyPolicy = StandbyPolicy()
     services: tuple[str, ...] = ()
@@ -412,8 +412,8 @@ class VolumeGroup:
 
     def concerns(self, node_id: NodeId) -> bool:
         """Return whether the node has work with this volume group."""
-        is_owner = node_id == self.owner and not self.is_ended
-        return is_owner or node_id in self.dropped or self.standby(node_id) is not None
+        is_primary = node_id == self.primary and not self.is_ended
+        return is_primary or node_id in self.dropped or self.standby(node_id) is not None
 
     def can_start_from(self, snapshot: str) -> bool:
         """Return whether the snapshot is a state of the present data, with all of its volumes."""

@@ -116,7 +116,7 @@ class Outlook:
     def all_are_wired(self) -> bool:
         """Return whether every node needs the overlay's devices, and so must answer pings.
 
-        Without networks and published ports, only owners and standbys of volumes have them.
+        Without networks and published ports, only primaries and standbys of volumes have them.
         """
         return bool(self.routes.networks) or any(x.ports for x in self.routes.services.values())
 

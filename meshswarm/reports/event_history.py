@@ -354,12 +354,14 @@ def _groups(before: View, view: View, *, with_former: bool = False) -> Iterator[
         found = list(group_changes(before, view, row))
         if with_former and row.former_switches and not row.is_ended:
             *earlier, last = row.former_switches
-            former = VolumeGroup(id=row.id, names=row.names, owner=row.owner, policy=row.policy)
+            former = VolumeGroup(id=row.id, names=row.names, primary=row.primary, policy=row.policy)
             former = evolve(former, earlier_switches=tuple(earlier), last_switch=last)
             found += group_changes(before, view, former)
         for at_ms, word, text in found:
             event = Event(at_ms=at_ms, kind="volume", name=row.main_volume, event=word, id=row.id)
-            yield evolve(event, node=node_name(view, row.owner), message=text, members=row.services)
+            yield evolve(
+                event, node=node_name(view, row.primary), message=text, members=row.services
+            )
 
 
 # --- nodes, and objects without states ------------------------------------------------------------

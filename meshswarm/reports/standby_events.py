@@ -20,16 +20,16 @@ _NOUNS = {
 
 def group_changes(before: View, view: View, row: VolumeGroup) -> Iterator[tuple[int, str, str]]:
     """Yield the time, the name and the sentence of each event of the group since `before`."""
-    known = before.volume_sets.get(row.id) or VolumeGroup(id=row.id, names=(), owner=row.owner)
+    known = before.volume_sets.get(row.id) or VolumeGroup(id=row.id, names=(), primary=row.primary)
     if known is row or row.is_ended:
         return
     yield from _switch_changes(view, known, row)
     if row.failure and row.failed_ms != known.failed_ms:
-        stays = f"{row.title} stays on {name_of(view, row.owner)}"
+        stays = f"{row.title} stays on {name_of(view, row.primary)}"
         why = in_words(row.failure)
         yield row.failed_ms, "move failed", f"{stays}, since its move failed: {why}"
     elif known.takeover and not row.takeover and row.epoch == known.epoch:
-        stays = f"{row.title} stays on {name_of(view, row.owner)}"
+        stays = f"{row.title} stays on {name_of(view, row.primary)}"
         yield view.clock_ms, f"{_NOUNS[known.takeover.kind][0]} cancelled", stays
     if row.takeover is not None:
         now = under_way(view, row, row.takeover)

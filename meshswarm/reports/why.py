@@ -257,7 +257,7 @@ def _tell_awaited_copies(
     spec = with_followers(view, name, service.spec.task)
     unit, lower = single(view, name, spec, [x.key for x in slots]), outranked_by(view, service)
     for row in sorted_groups(view):
-        node, database = view.nodes.get(row.owner), row.stream.service
+        node, database = view.nodes.get(row.primary), row.stream.service
         if node is None or view.service_ids.get(database) not in spared:
             continue
         lack = partial(shortage, view, unit, node.id)

@@ -391,7 +391,7 @@ def _job_by_id(job_id: JobId, view: View) -> Iterator[Touched]:
 def _of_volume_group(group_id: str, view: View) -> Iterator[Touched]:
     """Yield the group's volumes, and the services that move with it."""
     if (row := view.volume_sets.get(group_id)) is not None:
-        yield from _of_volumes(row.owner, tuple(sorted(row.volumes)), view)
+        yield from _of_volumes(row.primary, tuple(sorted(row.volumes)), view)
         yield from (service_named(name, view) for name in row.services)
 
 

@@ -62,7 +62,7 @@ from meshswarm.store.topics import locks as lock_commands
 from meshswarm.store.topics import members as member_commands
 from meshswarm.store.topics import networks as network_commands
 from meshswarm.store.topics import nodes as node_commands
-from meshswarm.store.topics import owners as owner_commands
+from meshswarm.store.topics import owners as primary_commands
 from meshswarm.store.topics import pools as pool_commands
 from meshswarm.store.topics import registries as registry_commands
 from meshswarm.store.topics import stack_revisions as revision_commands
@@ -297,7 +297,9 @@ REGISTRY: Mapping[type, Row] = {
         transfers.report, "{node_id} reports on {phase} for transfer {id}"
     ),
     node_commands.AnnounceShutdown: Row(agents.announce_shutdown, "node {node_id} shuts down"),
-    standby_commands.ReportOwner: Row(volume_groups.report_owner, "{node_id} reports on {group}"),
+    standby_commands.ReportPrimary: Row(
+        volume_groups.report_primary, "{node_id} reports on {group}"
+    ),
     standby_commands.ReportStandby: Row(
         takeovers.report_standby, "the copy of {group} on {node_id} is {state}"
     ),
@@ -403,7 +405,7 @@ REGISTRY: Mapping[type, Row] = {
     volume_commands.HoldVolumes: Row(
         volumes.hold_volumes, "{service}.{slot} has volumes on {node_id}: {names}"
     ),
-    owner_commands.RecordOwners: Row(
+    primary_commands.RecordOwners: Row(
         owners.record_owners, lambda c, _: f"record {count(len(c.owners), 'owner')}"
     ),
     transfer_commands.AdvanceTransfer: Row(transfers.advance, "transfer {id} ends {phase}"),
@@ -420,7 +422,7 @@ REGISTRY: Mapping[type, Row] = {
         takeovers.cancel, "cancel the takeover of {group}{message}"
     ),
     standby_commands.CloseWayBack: Row(takeovers.close_way_back, "{group} works on its new node"),
-    standby_commands.SwitchOwner: Row(takeovers.switch, "{node_id} takes {group} over"),
+    standby_commands.SwitchPrimary: Row(takeovers.switch, "{node_id} takes {group} over"),
     network_commands.NumberNode: Row(networks.number_node, "node {node_id} has number {number}"),
     network_commands.PutNetwork: Row(
         networks.put_network,

@@ -27,7 +27,7 @@ from meshswarm.store.commands import (
     ReportTasks,
 )
 from meshswarm.store.topics.jobs import RemoveJob
-from meshswarm.store.topics.standby import KeepSnapshot, ShapeVolumeGroup, SwitchOwner
+from meshswarm.store.topics.standby import KeepSnapshot, ShapeVolumeGroup, SwitchPrimary
 from meshswarm.store.topics.volume_transfers import BeginTransfer
 from meshswarm.store.topics.volumes import HoldVolumes
 from meshswarm.store.versions import Behind
@@ -95,7 +95,7 @@ NEWS |= News(attributes={SourceSpec: frozenset({"has_own_key"})})
 NEWS |= News(
     attributes={
         ShapeVolumeGroup: frozenset({"notes_stranded"}),
-        SwitchOwner: frozenset({"notes_stranded"}),
+        SwitchPrimary: frozenset({"notes_stranded"}),
         VolumeGroup: frozenset({"notes_stranded", "stranded"}),
     }
 )

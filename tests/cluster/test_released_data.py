@@ -20,8 +20,8 @@ with a snapshot and the log behind it. That release itself computed the digest o
 The cluster of 0.4 had two hosts of `tools.rig.fleet`, which ran `git archive b1a5b4e7` with
 btrfs-progs 6.2 and restic 0.14. Its commands wrote `released/0.4-volumes.tar.xz` too:
 
-- `pools/` has the pool files of the owner and the standby, copied after both hosts were ended.
-  Each has three kept snapshots and the last copy. The owner's also has the live data, and the
+- `pools/` has the pool files of the primary and the standby, copied after both hosts were ended.
+  Each has three kept snapshots and the last copy. The primary's also has the live data, and the
   data that `volume snapshot restore` has set aside.
 - `repository/` has one backup: the state, the image, two volumes and the path of the host.
 - `files/` has copies by `cp -a` of the data that was written, with owners, modes, links and

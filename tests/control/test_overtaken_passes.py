@@ -16,7 +16,7 @@ from meshswarm.store.topics.standby import (
     MoveVolumeGroup,
     SeizeVolumeGroup,
     ShapeVolumeGroup,
-    SwitchOwner,
+    SwitchPrimary,
 )
 from meshswarm.store.topics.volume_transfers import AdvanceTransfer, BeginTransfer
 from tests.control.volumes.test_homes import N1, database
@@ -46,23 +46,23 @@ def _overtake_switch(world, command):
     takeover = world.row.takeover
     offer = standby_report(world.row, B.id, takeover=takeover.number, snapshot=takeover.snapshot)
     assert world.propose(offer).error is None
-    _overtake(world, SwitchOwner, command)
+    _overtake(world, SwitchPrimary, command)
 
 
 @pytest.mark.parametrize("names", [["db"], ["db", "dump"]])
-def test_tasks_return_to_the_owner_if_a_move_is_cancelled_just_before_its_switch(names):
+def test_tasks_return_to_the_primary_if_a_move_is_cancelled_just_before_its_switch(names):
     world = StandbyWorld()
     world.deploy(stateful("db", "data"), *(stateful(x, "data", standby=None) for x in names[1:]))
     world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
     _overtake_switch(world, MoveVolumeGroup(id=world.row.id, node_id=None))
-    assert (A.id, {f"{name}.1": "a" for name in names}) == (world.row.owner, world.running())
+    assert (A.id, {f"{name}.1": "a" for name in names}) == (world.row.primary, world.running())
 
 
 def test_no_task_starts_if_a_volume_group_is_seized_just_before_its_switch():
     world = StandbyWorld.with_db()
     world.sicken(A, AilmentKind.DISK)
     _overtake_switch(world, SeizeVolumeGroup(id=world.row.id, epoch=world.row.epoch))
-    assert (A.id, {}) == (world.row.owner, world.running())
+    assert (A.id, {}) == (world.row.primary, world.running())
 
 
 def test_a_move_that_is_given_up_just_as_it_ends_leaves_no_task_on_the_source():

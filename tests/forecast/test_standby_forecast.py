@@ -23,7 +23,7 @@ def test_a_standby_takes_over_with_its_present_lag():
     assert (1, "b") == (db.serving, db.moved[0].to_node)
     assert 12_500 < db.longest_outage_ms < 17_000
     assert "the copy of data on c is in sync" in [one.message for one in found.timeline]
-    assert B.id == end.volume_sets[world.row.id].owner
+    assert B.id == end.volume_sets[world.row.id].primary
 
 
 @pytest.mark.parametrize("lag_ms", [90_000, None])
@@ -64,7 +64,7 @@ def test_the_loss_of_the_majority_is_told(dead, words):
     assert words in db.standby[0]
 
 
-def test_an_owner_that_also_leads_is_replaced_after_the_election():
+def test_a_primary_that_also_leads_is_replaced_after_the_election():
     managers = Managers(voters=frozenset((A.id, B.id, C.id)), leader=A.id)
     db, _, _ = foreseen(StandbyWorld.with_db(), killed=(A.id,), managers=managers)
     assert "a loss of at most 15 s" in db.standby[0]

@@ -154,7 +154,7 @@ def test_a_copy_that_is_in_sync_takes_over_without_consent(max_loss_s):
     world.kill(A)
     world.wait(15_000)
     world.offer(B, age_ms=world.row.policy.behind_ms)
-    assert B.id == world.row.owner
+    assert B.id == world.row.primary
 
 
 def answers_with(leader, cut=(), recovering=None):

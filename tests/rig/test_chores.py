@@ -277,11 +277,11 @@ def test_hosts_reboot_in_turn_and_no_request_or_write_is_lost(site):
     }
     deploy(site, "data", {"db": database}, volumes={"data": {}})
     eventually(partial(has_whole_copy, site))
-    owner = database_node(site, "data_db")
-    staying, second = (one for one in site.servers.values() if one.name != owner)
+    primary = database_node(site, "data_db")
+    staying, second = (one for one in site.servers.values() if one.name != primary)
     eventually(lambda: postgres.query(staying.address, postgres.WRITES) is not None)
     assert 3 == site.meshswarm("cluster", "reboot", "--if-needed").count("nothing to do")
-    going = [site[owner], second]
+    going = [site[primary], second]
     for server in going:
         server.run("touch /run/reboot-required")
     with (

@@ -185,12 +185,12 @@ def test_a_host_that_boots_again_at_once_races_its_standby(db: Database, dark_s:
         watch_for(dark_s)
         db.power_on()
         next_server(writer, safe)
-        owner, _, _ = db.protected()
+        holder, _, _ = db.protected()
         db.copied(more_writes(writer))
     lost, later = missing(db, writer)
-    if lost or owner != primary:
+    if lost or holder != primary:
         check_loss(lost, safe, stated_loss_s(db))
-    assert ([], [owner]) == (later, runs_on(db))
+    assert ([], [holder]) == (later, runs_on(db))
 
 
 # --- a primary that lives on ----------------------------------------------------------------------
@@ -294,7 +294,7 @@ def test_the_last_node_says_what_it_has_stopped_without_a_majority(db: Database)
 def test_a_broken_stream_never_becomes_a_copy(db: Database, faults: Path, last: str) -> None:
     """Copying goes on after each kind of fault. The power goes during the `last` one.
 
-    The way back to the old owner then finds the writes that were not sent.
+    The way back to the old primary then finds the writes that were not sent.
     """
 
     @contextmanager

@@ -207,7 +207,7 @@ def test_backups_begin_with_a_base_and_then_send_only_wal(db):
     assert ["plain", "night"] == db.notes("--at", max(view(db.hosts).backups))
 
 
-def test_new_connections_wait_for_a_move_and_the_former_owner_follows(db):
+def test_new_connections_wait_for_a_move_and_the_former_primary_follows(db):
     primary, standby, _ = db.protected()
     db.sql("alter system set work_mem = '7MB'")
     is_over, waits = Event(), []
@@ -310,7 +310,7 @@ def test_a_rollback_with_data_returns_to_the_point_before_the_release(db):
     db.note("good")
     assert "took a snapshot" in db.up(release=2, command="-c max_connections=150")
     line = db.row().stream.archive.line
-    with repository_away(db):  # so the new owner must archive WAL from before its copy
+    with repository_away(db):  # so the new primary must archive WAL from before its copy
         bad = db.note("bad")
         db.must("volume", "move", VOLUME, "--to", db.protected()[2])
         db.rows()

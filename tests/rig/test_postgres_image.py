@@ -52,8 +52,8 @@ def test_it_initialises_once_as_its_own_user_and_stops_at_once(engine: Engine, t
     assert "none\n999" == answer(engine, "table seen")
     assert "anna's" == answer(engine, "show cluster_name")
     assert "" == answer(engine, "select 1", password="wrong")
-    owners = engine.docker("exec", "db", "stat", "-c", "%u %a", "/proc/1", postgres.DATA)
-    assert ("0", "999 555\n999 700") == (engine.docker("exec", "db", "id", "-u"), owners)
+    primaries = engine.docker("exec", "db", "stat", "-c", "%u %a", "/proc/1", postgres.DATA)
+    assert ("0", "999 555\n999 700") == (engine.docker("exec", "db", "id", "-u"), primaries)
     (mounts,) = [one["Mounts"] for one in json.loads(engine.docker("inspect", "db"))]
     assert [postgres.DATA] == [one["Destination"] for one in mounts if one["Type"] == "volume"]
 

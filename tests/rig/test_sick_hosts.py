@@ -205,7 +205,7 @@ def nodes_of(site, service):
     return [one["node"] for one in tasks if one["state"] == one["desired"] == "running"]
 
 
-def owner(site):
+def primary(site):
     (node,) = nodes_of(site, "t_db")
     return site[node]
 
@@ -277,7 +277,7 @@ def cure(site, sick, row):
 
 @pytest.mark.parametrize("name", cases(STAYING))
 def test_the_database_stays_and_loses_nothing(site, name):
-    row, sick = STAYING[name], owner(site)
+    row, sick = STAYING[name], primary(site)
     well = next(one for one in site.servers.values() if one is not sick)
 
     with Writer([well.address], answer_s=2).writing() as writer:
@@ -291,7 +291,7 @@ def test_the_database_stays_and_loses_nothing(site, name):
         more_writes(writer)
 
     log.warning("%s: outage %.1f s", name, outage_s(writer))
-    assert (sick, []) == (owner(site), lost_writes(well, writer))
+    assert (sick, []) == (primary(site), lost_writes(well, writer))
     if name in ("live-restore", "restart fails"):
         assert 1 == len({one.server for one in writer.confirmed})
     if name == "live-restore":  # Docker 20.10 has miscounted the volume's mounts
@@ -303,7 +303,7 @@ def test_the_database_stays_and_loses_nothing(site, name):
 
 
 def test_the_database_serves_on_while_all_nodes_are_stopped(site):
-    home, servers = owner(site), list(site.servers.values())
+    home, servers = primary(site), list(site.servers.values())
     with Writer([home.address], answer_s=2).writing() as writer:
         more_writes(writer)
         try:
@@ -318,7 +318,7 @@ def test_the_database_serves_on_while_all_nodes_are_stopped(site):
 
 
 def test_a_move_to_an_engine_that_has_just_stopped_leaves_the_database_where_it_is(site):
-    home = owner(site)
+    home = primary(site)
     (name,) = (one["node"] for row in listed(site, "volume", "ls") for one in row["standbys"] or ())
     with Writer([home.address], answer_s=2).writing() as writer:
         more_writes(writer)
@@ -326,14 +326,14 @@ def test_a_move_to_an_engine_that_has_just_stopped_leaves_the_database_where_it_
             site[name].run("systemctl stop docker docker.socket")
             site.try_("volume", "move", "t_data", "--to", name, "--timeout", "20")
             more_writes(writer)
-            assert (home, []) == (owner(site), lost_writes(home, writer))
+            assert (home, []) == (primary(site), lost_writes(home, writer))
         finally:
             site[name].run(START_ENGINE)
 
 
 @pytest.mark.parametrize("name", cases(MOVING))
 def test_the_database_leaves_and_its_clients_find_out(site, name):
-    row, sick = MOVING[name], owner(site)
+    row, sick = MOVING[name], primary(site)
     well = next(one for one in site.servers.values() if one is not sick)
     site.try_("cluster", "elect", sick.name)
 

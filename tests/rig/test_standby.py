@@ -87,7 +87,7 @@ class Scene:
 
         eventually(is_whole)
         (row,), nodes = self.groups(), view(self.hosts).nodes
-        return nodes[row.owner].name, nodes[row.standbys[0].node_id].name
+        return nodes[row.primary].name, nodes[row.standbys[0].node_id].name
 
     def runs_on(self, host: str) -> None:
         eventually(lambda: [host] == [one.host for one in self.hosts.running("t_db")])
@@ -179,15 +179,15 @@ def test_a_new_volume_is_measured_restored_and_removed_like_a_plain_one(scene: S
     scene.cli.try_("volume", "rm", "t_old", "t_new")
     scene.deploy("new", standby=True)
     scene.shell("echo first > /new/file")
-    owner, _ = scene.protected()
-    assert "first\n" == scene.in_pool(owner, "sets/*/live/volumes/t_new/file")
+    primary, _ = scene.protected()
+    assert "first\n" == scene.in_pool(primary, "sets/*/live/volumes/t_new/file")
     eventually(lambda: bool(scene.cli.rows("volume", "inspect", "t_new")[0]["size_bytes"]))
     backup = str(scene.hosts.folder / "backup")
     scene.cli.run("volume", "backup", "t_new", backup)
     scene.shell("echo second > /new/file")
     scene.cli.run("volume", "restore", "t_new", backup, "--force")
     assert "first" == scene.shell("cat /new/file")
-    assert "first\n" == scene.in_pool(owner, "sets/*/live/volumes/t_new/file")
+    assert "first\n" == scene.in_pool(primary, "sets/*/live/volumes/t_new/file")
 
     scene.cli.run("stack", "rm", "t")
     eventually(lambda: not scene.hosts.running("t_db"))
@@ -240,10 +240,10 @@ def test_promises_keep_a_task_running_while_no_manager_can_be_reached(scene: Sce
 
     hosts = scene.hosts
     scene.deploy("new", standby=True)
-    owner, standby = scene.protected()
+    primary, standby = scene.protected()
     before = hosts.running("t_db")
     filter_all("-I", "tcp")
-    for host in (standby, owner):  # each must know the other from its own files
+    for host in (standby, primary):  # each must know the other from its own files
         restart_and_watch(host)
     assert before == hosts.running("t_db")
     filter_all("-I", "udp")
@@ -258,14 +258,14 @@ def test_a_release_is_rolled_back_with_its_data_and_the_later_writes_are_kept_as
 ) -> None:
     cli = scene.cli
     scene.deploy("new", standby=True)
-    owner, _ = scene.protected()
+    primary, _ = scene.protected()
     scene.shell("echo before > /new/file")
     cli.deploy(DB.replace("VOLUMES", "new:/new").replace("STANDBY", "true").replace("1000", "999"))
     scene.shell("echo after > /new/file")
     cli.run("stack", "rollback", "t", "--with-data", "--yes")
     assert "before" == scene.shell("cat /new/file")
 
-    aside = cli.rows("volume", "aside", "ls", "--filter", f"node={owner}")[0]
+    aside = cli.rows("volume", "aside", "ls", "--filter", f"node={primary}")[0]
     cli.run("volume", "aside", "save", aside["name"], str(tmp_path / "new.tar"))
     with tarfile.open(tmp_path / "new.tar") as archive:
         assert [b"after\n"] == [archive.extractfile(one).read() for one in archive if one.isfile()]
@@ -296,13 +296,13 @@ def test_the_volume_groups_of_two_hosts_become_one_and_take_over_together(scene:
     cli.deploy(db.replace("services:", f"services:\n{app}"))
     assert [("t_new", "t_old")] == [row.names for row in scene.groups() if row.names]
     eventually(lambda: len(scene.groups()) == 1)
-    owner, standby = scene.protected()
-    assert ([owner] * 2, before) == (places(), hosts.running("t_db"))
+    primary, standby = scene.protected()
+    assert ([primary] * 2, before) == (places(), hosts.running("t_db"))
 
-    hosts.crash(owner)
+    hosts.crash(primary)
     eventually(lambda: [standby] * 2 == places())
     assert ("files", "rows") == (shell("t_app", "cat /old/file"), shell("t_db", "cat /new/file"))
-    hosts.boot(owner)
+    hosts.boot(primary)
 
 
 def test_one_line_brings_an_app_back_from_a_power_cut_as_its_verdict_says(scene: Scene) -> None:

@@ -20,7 +20,7 @@ def _commands(row: VolumeGroup) -> tuple[st.SearchStrategy[Command], ...]:
 
     A test picks one kind first: `one_of` would examine all of them anew at each step.
     """
-    key, nodes = st.just(row.id), st.sampled_from([row.owner, B.id, C.id, A.id])
+    key, nodes = st.just(row.id), st.sampled_from([row.primary, B.id, C.id, A.id])
     number, revision = (st.sampled_from([n, n, n, n - 1]) for n in (row.takeovers, row.revision))
     names = st.sampled_from([f"{row.revision}-7-0", "1-6-0", "", *(one.name for one in row.kept)])
     changes = st.dictionaries(st.sampled_from(["data", "wal"]), st.sampled_from(Change))
@@ -35,8 +35,8 @@ def _commands(row: VolumeGroup) -> tuple[st.SearchStrategy[Command], ...]:
             snapshot=names,
             state=st.sampled_from(CopyState),
         ),
-        st.builds(standby_commands.SwitchOwner, id=key, takeover=number, node_id=nodes),
-        st.builds(standby_commands.ReportOwner, **report, snapshot=names, kept=st.tuples(names)),
+        st.builds(standby_commands.SwitchPrimary, id=key, takeover=number, node_id=nodes),
+        st.builds(standby_commands.ReportPrimary, **report, snapshot=names, kept=st.tuples(names)),
         st.builds(standby_commands.NoteStopped, id=key, takeover=number),
         st.builds(standby_commands.CancelTakeover, id=key, takeover=number),
         st.builds(standby_commands.AcceptLoss, id=key, takeover=number),
@@ -63,13 +63,13 @@ def _commands(row: VolumeGroup) -> tuple[st.SearchStrategy[Command], ...]:
 
 def _check(before: VolumeGroup, after: VolumeGroup) -> None:
     standbys = {one.node_id for one in after.standbys}
-    assert after.owner not in standbys
+    assert after.primary not in standbys
     assert standbys.isdisjoint(after.dropped)
     assert after.takeover is not None or not any(one.offer for one in after.standbys)
     assert before.started_epoch <= after.started_epoch <= after.epoch
     assert after.revision - before.revision >= after.epoch - before.epoch >= 0
-    if after.owner != before.owner:
-        heir = before.standby(after.owner)
+    if after.primary != before.primary:
+        heir = before.standby(after.primary)
         assert heir is not None
         assert heir.offer is not None
         assert (before.epoch + 1, heir.offer.snapshot) == (after.epoch, after.base)

@@ -22,7 +22,7 @@ from meshswarm.store.topics.standby import (
     NoteStopped,
     RestoreSnapshot,
     SetStandbys,
-    SwitchOwner,
+    SwitchPrimary,
 )
 from meshswarm.store.topics.volume_transfers import BeginTransfer
 from tests.support.standby_world import (
@@ -30,8 +30,8 @@ from tests.support.standby_world import (
     B,
     C,
     StandbyWorld,
-    owner_report,
     pooled,
+    primary_report,
     standby_report,
     stateful,
 )
@@ -48,13 +48,13 @@ def _lost(world: StandbyWorld) -> StandbyWorld:
 
 def _switched(world: StandbyWorld) -> StandbyWorld:
     _lost(world).propose(standby_report(world.row, B.id, takeover=1, snapshot="1-7-0"))
-    assert world.propose(SwitchOwner(id=world.row.id, takeover=1, node_id=B.id)).error is None
+    assert world.propose(SwitchPrimary(id=world.row.id, takeover=1, node_id=B.id)).error is None
     return world
 
 
-def test_a_switch_needs_the_offer_of_the_new_owner() -> None:
+def test_a_switch_needs_the_offer_of_the_new_primary() -> None:
     world = _lost(StandbyWorld.with_db())
-    assert _refuses(world, SwitchOwner(id=world.row.id, takeover=1, node_id=B.id))
+    assert _refuses(world, SwitchPrimary(id=world.row.id, takeover=1, node_id=B.id))
     assert _refuses(world, standby_report(world.row, C.id, takeover=1, snapshot="1-7-0"))
 
 
@@ -70,7 +70,7 @@ def test_nothing_of_a_cancelled_takeover_counts_in_the_next() -> None:
     world.propose(CancelTakeover(id=key, takeover=1))
     _lost(world).propose(offer)
     assert world.row.standbys[0].offer is None
-    assert _refuses(world, SwitchOwner(id=key, takeover=1, node_id=B.id))
+    assert _refuses(world, SwitchPrimary(id=key, takeover=1, node_id=B.id))
     assert _refuses(world, AcceptLoss(id=key, takeover=1))
     assert _refuses(world, CancelTakeover(id=key, takeover=1))
 
@@ -98,26 +98,26 @@ def test_reports_from_before_a_switch_are_refused() -> None:
     world = StandbyWorld.with_db()
     before = world.row
     _switched(world)
-    assert _refuses(world, owner_report(before))
+    assert _refuses(world, primary_report(before))
     assert _refuses(world, standby_report(before, A.id))
-    assert _refuses(world, SwitchOwner(id=before.id, takeover=1, node_id=B.id))
+    assert _refuses(world, SwitchPrimary(id=before.id, takeover=1, node_id=B.id))
 
 
 def test_the_last_snapshot_counts_only_after_the_stop_and_only_once() -> None:
     world = StandbyWorld.with_db()
     key = world.row.id
     world.propose(BeginTakeover(id=key, kind=TakeoverKind.PLANNED, target=B.id))
-    world.propose(owner_report(world.row, takeover=1, snapshot="1-6-0"))
+    world.propose(primary_report(world.row, takeover=1, snapshot="1-6-0"))
     world.propose(NoteStopped(id=key, takeover=1))
     for name in ("1-7-0", "1-8-0"):
-        world.propose(owner_report(world.row, takeover=1, snapshot=name))
+        world.propose(primary_report(world.row, takeover=1, snapshot=name))
     assert world.row.takeover is not None
     assert "1-7-0" == world.row.takeover.snapshot
     world.propose(standby_report(world.row, B.id, takeover=1, snapshot="1-7-0"))
-    assert _refuses(world, SwitchOwner(id=key, takeover=1, node_id=B.id)), "its task still runs"
+    assert _refuses(world, SwitchPrimary(id=key, takeover=1, node_id=B.id)), "its task still runs"
 
 
-def test_a_user_cannot_call_off_the_takeover_from_a_lost_owner() -> None:
+def test_a_user_cannot_call_off_the_takeover_from_a_lost_primary() -> None:
     world = _lost(StandbyWorld.with_db())
     assert _refuses(world, MoveVolumeGroup(id=world.row.id, node_id=None))
 
@@ -128,12 +128,12 @@ def test_a_node_that_has_yet_to_remove_its_copy_cannot_be_a_standby() -> None:
     assert _refuses(world, SetStandbys(id=world.row.id, node_ids=(B.id, C.id)))
 
 
-def test_a_snapshot_that_the_new_owner_may_lack_is_not_restored() -> None:
+def test_a_snapshot_that_the_new_primary_may_lack_is_not_restored() -> None:
     world = StandbyWorld.with_db()
     world.do(KeepSnapshot(id=world.row.id))
     (kept,) = _switched(world).row.kept
     assert _refuses(world, RestoreSnapshot(id=world.row.id, name=kept.name))
-    world.propose(owner_report(world.row))
+    world.propose(primary_report(world.row))
     assert () == world.row.kept
 
 
@@ -151,12 +151,12 @@ def test_releases_replace_their_oldest_snapshot_and_users_have_a_limit() -> None
 # --- the stream of assignments ------------------------------------------------------------------
 
 
-def test_the_owner_gets_a_task_with_a_lease_and_the_standby_gets_the_images() -> None:
+def test_the_primary_gets_a_task_with_a_lease_and_the_standby_gets_the_images() -> None:
     world = StandbyWorld.with_db()
-    owner, standby, other = (SentAssignments(one.id).all(world.view) for one in (A, B, C))
-    (task,) = owner.upserts
+    primary, standby, other = (SentAssignments(one.id).all(world.view) for one in (A, B, C))
+    (task,) = primary.upserts
     assert (world.row.id, LEASE_S) == (task.volume_group, task.spec.stop_after_s)
-    assert [(world.row, ())] == [(one.row, one.images) for one in owner.volume_groups or ()]
+    assert [(world.row, ())] == [(one.row, one.images) for one in primary.volume_groups or ()]
     assert ["db"] == [image.image for one in standby.volume_groups or () for image in one.images]
     assert other.volume_groups is None
 
@@ -179,7 +179,7 @@ def test_a_task_that_waits_for_its_volume_to_go_back_is_sent_again_without_a_vol
     world.deploy(stateful("db", "data", standby=None))
     (waiting,) = (one for one in sent.all(world.view).upserts if one.task.is_live)
     assert world.row.id == waiting.volume_group
-    world.propose(owner_report(world.row))
+    world.propose(primary_report(world.row))
     change = sent.next(world.view, None)
     assert change is not None
     (free,) = (one for one in change.upserts if one.task.is_live)

@@ -41,7 +41,7 @@ class Host:
         self.pools.append(made)
         return made
 
-    async def owner(self, **settings):
+    async def primary(self, **settings):
         pool = self.pool(**settings)
         await pool.begin(GROUP, 1, None)
         await pool.attach(GROUP, self.name, adopts=True, must_exist=False)

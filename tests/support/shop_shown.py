@@ -89,16 +89,16 @@ def revise(home: Sketch, number: int, spec: StackSpec, age_s: int, **fields) -> 
     home.rows["revision", number] = made
 
 
-def _protect(home: Sketch, owner: str) -> None:
+def _protect(home: Sketch, primary: str) -> None:
     names = ("shop_data",)
-    home.rows["held"] = HeldVolumes(service="shop_db", slot="1", node_id=owner, names=names)
+    home.rows["held"] = HeldVolumes(service="shop_db", slot="1", node_id=primary, names=names)
     kept = KeptSnapshot(
         name="kept-1-1", label="before revision 3", at_ms=home.ago(DAY_S), is_taken=True
     )
     home.rows["set"] = VolumeGroup(
         id="set",
         names=names,
-        owner=owner,
+        primary=primary,
         services=("shop_db",),
         is_ready=True,
         started_epoch=1,
@@ -117,7 +117,7 @@ def _protect(home: Sketch, owner: str) -> None:
         id="drill",
         title="shop_db",
         backup=made.id,
-        node_id=owner,
+        node_id=primary,
         is_drill=True,
         parts=(PART,),
         trials=("shop_db.1",),

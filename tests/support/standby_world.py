@@ -18,7 +18,7 @@ from meshswarm.store.topics.nodes import ReportSymptoms
 from meshswarm.store.topics.standby import (
     GroupReport,
     ReportDropped,
-    ReportOwner,
+    ReportPrimary,
     ReportStandby,
     ReportStartCheck,
 )
@@ -62,7 +62,7 @@ class StandbyWorld(ModelWorld):
         """Return a world at rest, in which `db` runs on `a`, and `b` is the first standby."""
         world = cls()
         world.deploy(stateful("db", "data", standby=policy))
-        assert (A.id, B.id) == (world.row.owner, world.row.standbys[0].node_id)
+        assert (A.id, B.id) == (world.row.primary, world.row.standbys[0].node_id)
         return world
 
     @property
@@ -124,21 +124,21 @@ class StandbyWorld(ModelWorld):
         found: list[GroupReport] = []
         for row in sorted_groups(self.view):
             found += [ReportDropped(id=row.id, node_id=one) for one in row.dropped]
-            users = tasks_using(self.view, row.owner, row.changes)
+            users = tasks_using(self.view, row.primary, row.changes)
             is_used = any(task.status.state is TaskState.RUNNING for task in users)
             is_due = not row.is_ready or not all(one.is_taken for one in row.kept)
             if is_due and not is_used and not row.is_ended:
-                found.append(owner_report(row, kept=tuple(one.name for one in row.kept)))
-            if row.is_ready and row.owner not in self.dead_since:
+                found.append(primary_report(row, kept=tuple(one.name for one in row.kept)))
+            if row.is_ready and row.primary not in self.dead_since:
                 copying = (one for one in row.standbys if one.state is CopyState.COPYING)
                 found += [standby_report(row, one.node_id) for one in copying]
         return [one for one in found if one.node_id not in {*self.slow, *self.dead_since}]
 
     def offer(self, by: Node, number: int = 7, age_ms: int | None = 0) -> None:
-        """Offer a snapshot that had all writes `age_ms` before the owner fell silent."""
+        """Offer a snapshot that had all writes `age_ms` before the primary fell silent."""
         row = self.row
         assert row.takeover is not None
-        silent_ms = self.now_ms - self.dead_since.get(row.owner, self.now_ms)
+        silent_ms = self.now_ms - self.dead_since.get(row.primary, self.now_ms)
         report = standby_report(
             row,
             by.id,
@@ -150,11 +150,11 @@ class StandbyWorld(ModelWorld):
         self.do(report)
 
     def take_last_snapshot(self, number: int = 7) -> None:
-        """Report the owner's last snapshot in a planned takeover."""
+        """Report the primary's last snapshot in a planned takeover."""
         row = self.row
         assert row.takeover is not None
         name = f"{row.revision}-{number}-0"
-        self.do(owner_report(row, takeover=row.takeover.number, snapshot=name))
+        self.do(primary_report(row, takeover=row.takeover.number, snapshot=name))
 
     def running(self) -> dict[str, str]:
         """Return the name of the node of each running task, by its service and slot."""
@@ -169,9 +169,9 @@ class StandbyWorld(ModelWorld):
         return "".join(self.view.nodes[one.node_id].name for one in self.row.standbys)
 
 
-def owner_report(row: VolumeGroup, **fields: Any) -> ReportOwner:
-    """Return the owner's report on the row's revision."""
-    return ReportOwner(id=row.id, node_id=row.owner, revision=row.revision, **fields)
+def primary_report(row: VolumeGroup, **fields: Any) -> ReportPrimary:
+    """Return the primary's report on the row's revision."""
+    return ReportPrimary(id=row.id, node_id=row.primary, revision=row.revision, **fields)
 
 
 def standby_report(

@@ -189,13 +189,16 @@ class Life(UncheckedWorld, pool_world.World):
         self.do(volumes.ForgetVolumes(node_id=node_id, names=names, if_unused=True))
 
     def _lose_primary(self):
-        lost, heir = self.view.nodes[self.row.owner], self.view.nodes[self.row.standbys[0].node_id]
+        lost, heir = (
+            self.view.nodes[self.row.primary],
+            self.view.nodes[self.row.standbys[0].node_id],
+        )
         self.kill(lost)
         self.wait(self.policy.down_ms + 1_000)
         self._alert()
         self.offer(heir)
         self.wait(60_000)
-        assert heir.id == self.row.owner
+        assert heir.id == self.row.primary
         self.revive(lost)
         self.work()
         self._alert()
@@ -230,7 +233,7 @@ class Life(UncheckedWorld, pool_world.World):
         ]
         self.do(backups.ForgetBackups(ids=tidying(self.view, listed).backups))
         self.do(backups.EndBackup(id=key))
-        row = Restore(id="", title="shop_db", backup=key, node_id=self.row.owner, parts=(*data,))
+        row = Restore(id="", title="shop_db", backup=key, node_id=self.row.primary, parts=(*data,))
         for one in (
             evolve(row, id=f"d{self.rounds}", is_drill=True),
             evolve(row, id=f"o{self.rounds}", opening=Opening(stack="shop")),

@@ -85,26 +85,29 @@ class Life:
         [app], bench = self._apps, self._bench
         folder = bench.site.home / app.name
         (folder / ADDED_FILE).write_text(app.text_of(ADDED_FILE) + BUILT)
-        [owner] = {one["node"] for one in bench.rows("volume", "ls")}
+        [primary] = {one["node"] for one in bench.rows("volume", "ls")}
 
         def build(dockerfile: str, node: str) -> dict[App, Outcome]:
             (folder / "Dockerfile").write_text(dockerfile)
             done = bench.try_("up", "-d", "--build-on", node, app=app)
-            if node != owner and f"wordpress-built on {owner}" in done.stderr:
-                raise CannotRun(f"{owner} has built, although it has the data")
+            if node != primary and f"wordpress-built on {primary}" in done.stderr:
+                raise CannotRun(f"{primary} has built, although it has the data")
             if dockerfile == PLUGIN:
                 return {app: Outcome.of(done)}
             if done.returncode != 1 or "a step ran out of memory" not in done.stderr:
                 raise CannotRun(f"the build did not end at its limit:\n{done.stderr}")
             return {app: Outcome(notes=Outcome.of(done).notes)}
 
-        for title, dockerfile, node in (("build", PLUGIN, "auto"), ("greedy build", GREEDY, owner)):
+        for title, dockerfile, node in (
+            ("build", PLUGIN, "auto"),
+            ("greedy build", GREEDY, primary),
+        ):
             happen = partial(build, dockerfile, node)
             self._observer.watch(Event(title=title, happen=happen, is_planned=True))
         measures = self._observer.measures()
-        has_moved = {one["node"] for one in bench.rows("volume", "ls")} != {owner}
+        has_moved = {one["node"] for one in bench.rows("volume", "ls")} != {primary}
         if has_moved or any(one.reported and one.reported.loss_s is not None for one in measures):
-            raise CannotRun(f"a standby has taken over from {owner}")
+            raise CannotRun(f"a standby has taken over from {primary}")
         return measures
 
     # --- deploys ----------------------------------------------------------------------------------

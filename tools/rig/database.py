@@ -76,7 +76,7 @@ class Database:
         self.all_ready()
         eventually(is_whole)
         row, nodes = self.row(), view(self.hosts).nodes
-        primary, standby = nodes[row.owner].name, nodes[row.standbys[0].node_id].name
+        primary, standby = nodes[row.primary].name, nodes[row.standbys[0].node_id].name
         (third,) = {*NAMES} - {primary, standby}
         return primary, standby, third
 

@@ -46,7 +46,7 @@ async def gathered(
     nodes = [one for one in view.servers() if not awaits_restore(view, one.id)]
     engines = [one for one in nodes if one.description.runtimes != (RuntimeKind.PROCESS,)]
     pools = [one for one in engines if has_pool(one)]
-    owners = {row.owner for row in view.volume_sets.values() if row.kept and with_sizes}
+    primaries = {row.primary for row in view.volume_sets.values() if row.kept and with_sizes}
     async with asyncio.TaskGroup() as group:
         asides = group.create_task(
             ask_nodes(client, pools, ASIDES, list[Aside], ANSWER_S), name="asides"
@@ -57,7 +57,7 @@ async def gathered(
         files = group.create_task(
             ask_nodes(client, nodes, volume_backup.LIST, list[KeptBackup], ANSWER_S), name="files"
         )
-        measuring = (node for node in engines if node.id in owners)
+        measuring = (node for node in engines if node.id in primaries)
         sizes, _ = await ask_nodes(client, measuring, SNAPSHOT_SIZES, dict[str, dict[str, int]])
     silent = asides.result()[1] | replaced.result()[1] | files.result()[1]
     for name, why in sorted(silent.items()):

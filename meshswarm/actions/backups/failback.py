@@ -42,13 +42,13 @@ async def plan_failback(client: Client, volume: str) -> PlannedTakeover | Planne
         said = f"{lost.source_name} no longer has its data of {row.title}, or does not answer"
         raise Conflict(said, hint="meshswarm backup ls")
     choice = evolve(copies.choice_of(view, known, volume), copy=copy)
-    owner = name_of(view, row.owner)
+    primary = name_of(view, row.primary)
     loss = (
         f"{row.title} starts from the data that {lost.source_name} has retained, which lacks "
-        f"{writes_since(lost)}; if {owner} returns, it retains them"
+        f"{writes_since(lost)}; if {primary} returns, it retains them"
     )
     if not row.standbys:  # such a primary renews its own lease
-        loss += f"; {owner} may still serve if it is only cut off, so switch it off first"
+        loss += f"; {primary} may still serve if it is only cut off, so switch it off first"
     elif doubt := doubt_of_fence(view, row):
         loss += f"; {doubt} before you go on"
     return PlannedRescue(row=row, restores=restoring.planned_for(view, choice), loss=loss)

@@ -37,7 +37,9 @@ def choose_builder(view: View, spec: StackSpec, builds: Sequence[Build]) -> Node
     :raises Unavailable: if no ready node has an engine, free space and the platform of an image.
     """
     groups = view.volume_sets.values()
-    with_data = {one.node_id for one in view.held_volumes.values()} | {one.owner for one in groups}
+    with_data = {one.node_id for one in view.held_volumes.values()} | {
+        one.primary for one in groups
+    }
     with_copy = {copy.node_id for one in groups for copy in one.standbys}
 
     def fitting(node: Node) -> int:

@@ -61,7 +61,7 @@ class _Layout:
             for name, node_id in places_of(held).items():
                 self.holders.setdefault(name, set()).add(node_id)
         for name, row in groups_by_volume(view).items():
-            self.holders.setdefault(name, set()).add(row.owner)
+            self.holders.setdefault(name, set()).add(row.primary)
 
     def _is_released(self, spec: ServiceSpec) -> bool:
         present = self.view.service_named(spec.name)
@@ -103,8 +103,8 @@ class _Layout:
                 yield row.services, Conflict(text, hint=hint)
         for unit in self.wishes.units:
             rows = volume_groups_with(self.view, unit)
-            for row in (one for one in rows if one.owner != rows[0].owner):
-                slots, to = bound_by(self.view, row.owner, row.volumes), rows[0].owner
+            for row in (one for one in rows if one.primary != rows[0].primary):
+                slots, to = bound_by(self.view, row.primary, row.volumes), rows[0].primary
                 slots = [one for one in slots if one.key not in slots_to_carry(self.view, unit)]
                 if unnamed := [one.key for one in slots if one.unnamed_of in self.view.services]:
                     text = (
@@ -151,7 +151,7 @@ class _Layout:
         said = [f"{name} on {name_of(self.view, on)}" for name, on in places]
         groups = groups_by_volume(self.view)
         can_meet = has_group and all(
-            name in groups and groups[name].owner == on for name, on in places
+            name in groups and groups[name].primary == on for name, on in places
         )
         can_meet |= wanted.is_joint and self._can_gather(places, wanted)
         if len({on for _, on in places}) > 1 and not can_meet:
@@ -338,7 +338,7 @@ def _tell_of_units(new: _Layout, names: set[str], tell: Tell) -> None:
     """Report on the volume groups of the named services, if they must share a node with others."""
     for row, first in new.joins():
         if not names.isdisjoint((*row.services, *first.services)):
-            lost, where = copies_in_words(new.view, row), name_of(new.view, first.owner)
+            lost, where = copies_in_words(new.view, row), name_of(new.view, first.primary)
             tell(
                 warning(
                     f"{row.title} joins {first.title} on {where}: {listed(row.services)} will be "

@@ -70,7 +70,7 @@ def check_copies(facts: ClusterFacts, problems: Sequence[Problem]) -> Iterator[F
     view, troubled = facts.view, {x.subject for x in problems if x.is_trouble and not x.is_loss}
     for row in (row for row in sorted_groups(view) if row.names):
         copies = "; ".join(copies_in_lines(view, row, facts.copies))
-        what = f"{row.title} is on {name_of(view, row.owner)}; standby: {copies}"
+        what = f"{row.title} is on {name_of(view, row.primary)}; standby: {copies}"
         if row.main_volume not in troubled:
             yield ok("standby", what)
 

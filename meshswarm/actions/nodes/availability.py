@@ -35,7 +35,7 @@ async def set_availability(
     """
     record, view = Recorder(tell), await client.read(Table.NODES, Table.VOLUME_SETS)
     nodes = [view.find_node(name, to_act=True) for name in names]
-    leaving = [row for row in sorted_groups(view) if any(row.owner == node.id for node in nodes)]
+    leaving = [row for row in sorted_groups(view) if any(row.primary == node.id for node in nodes)]
     if leaving and availability is Availability.DRAIN and not force:
         _refuse_unnamed(await client.read(Table.SERVICES, Table.HELD_VOLUMES), leaving)
     commands = [
@@ -56,13 +56,13 @@ async def set_availability(
     if wait_s is not None and availability is Availability.DRAIN:
         empty = frozenset(node.id for node in nodes)
         await wait(client, Goal(empty=empty, now_ms=now_ms()), wait_s, record)
-        for row in (one for one in sorted_groups(view) if one.owner in empty):
+        for row in (one for one in sorted_groups(view) if one.primary in empty):
             await await_arrival(client, row, wait_s, record)
     return record.result
 
 
 def _refuse_unnamed(view: View, groups: Sequence[VolumeGroup]) -> None:
-    moving = {(name, row.owner) for row in groups for name in row.services}
+    moving = {(name, row.primary) for row in groups for name in row.services}
     slots = (one for one in view.held_volumes.values() if (one.service, one.node_id) in moving)
     if unnamed := sorted(one.key for one in slots if one.unnamed_of in view.services):
         raise Conflict(

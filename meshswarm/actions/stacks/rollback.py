@@ -77,8 +77,8 @@ class PlannedRollback:
 
 def _check_room(view: View, rows: list[VolumeGroup], spec: StackSpec) -> None:
     """Raise `Conflict` if the tasks that a restore of these groups stops could not start again."""
-    for row in (row for row in rows if row.owner in view.nodes):
-        if lack := lack_for_stack(view, rows, spec, row.owner):
+    for row in (row for row in rows if row.primary in view.nodes):
+        if lack := lack_for_stack(view, rows, spec, row.primary):
             raise Conflict(
                 f"the earlier version could not start with {row.title}, since {lack}",
                 hint="nothing was changed; free capacity there, or first move the data: "

@@ -19,7 +19,7 @@ def lack_for_stack(
     view: View, rows: Collection[VolumeGroup], stack: StackSpec, node_id: NodeId
 ) -> str:
     """Return what the node lacks to restart the tasks of its groups with this stack's specs."""
-    volumes = {name for row in rows if row.owner == node_id for name in row.volumes}
+    volumes = {name for row in rows if row.primary == node_id for name in row.volumes}
     specs = {spec.name: spec for spec in stack.services}
     present = tasks_beside(view, node_id, volumes, with_anchors=False)
     renewed = [one for one in present if one.is_live and one.service_name in specs]

@@ -49,9 +49,9 @@ async def keep(client: Client, view: View, row: VolumeGroup, command: KeepSnapsh
     :raises Conflict: if the primary cannot take it now. It is then not taken later either, when the
         data may be another.
     """
-    owner = name_of(view, row.owner)
-    if is_lost(view, row.owner):
-        raise Conflict(f"{row.title} is on {owner}, which is down", hint="meshswarm volume ls")
+    primary = name_of(view, row.primary)
+    if is_lost(view, row.primary):
+        raise Conflict(f"{row.title} is on {primary}, which is down", hint="meshswarm volume ls")
     ((name, _),) = (await client.propose(command)).effects
 
     def step(_: View, now: VolumeGroup) -> str:
@@ -62,7 +62,7 @@ async def keep(client: Client, view: View, row: VolumeGroup, command: KeepSnapsh
     except WaitTimedOut as error:
         await client.propose(DropSnapshot(id=row.id, name=name))
         raise Conflict(
-            f"{owner} has not taken a snapshot within {seconds(TAKE_S)}",
+            f"{primary} has not taken a snapshot within {seconds(TAKE_S)}",
             details=[error.message],
             hint="meshswarm doctor",
         ) from None
@@ -99,7 +99,7 @@ async def replayed(
                 id="",
                 title=row.title,
                 backup=kept.backup,
-                node_id=row.owner,
+                node_id=row.primary,
                 parts=parts,
                 slots=parts[0].slots,
                 opening=Opening(stack=(service.spec.stack if service else kept.stack) or ""),

@@ -14,7 +14,7 @@ from meshswarm.actions.waiting.wait import TABLES, WAIT_S, views, wait
 from meshswarm.client import Client
 from meshswarm.control.standby.candidates import can_own, is_open, takers_of
 from meshswarm.control.standby.prospects import prospect_of
-from meshswarm.control.standby.room import lack_of_room, lack_on_owner
+from meshswarm.control.standby.room import lack_of_room, lack_on_primary
 from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.standby.wanted import leaders_in
 from meshswarm.control.volumes.host_volumes import is_lost
@@ -97,8 +97,8 @@ def switched(row: VolumeGroup) -> Step:
             if last and last.kind is TakeoverKind.LOST and not is_safe:
                 said = standby_losses.switched(view, now, last)
                 raise MeshswarmError(f"the last writes could not be sent: {said}")
-            if row.moves_to not in (None, now.owner) and not row.is_lost:
-                where = name_of(view, now.owner)
+            if row.moves_to not in (None, now.primary) and not row.is_lost:
+                where = name_of(view, now.primary)
                 raise MeshswarmError(
                     f"{row.title} could not wait, and has moved to {where} instead"
                 )
@@ -110,7 +110,9 @@ def switched(row: VolumeGroup) -> Step:
             why = in_words(now.failure) or (
                 "its node is back" if row.is_lost else "it was cancelled"
             )
-            raise MeshswarmError(f"{row.title} stays as it is on {name_of(view, row.owner)}: {why}")
+            raise MeshswarmError(
+                f"{row.title} stays as it is on {name_of(view, row.primary)}: {why}"
+            )
         standby, target = now.standby(now.moves_to), name_of(view, now.moves_to)
         if standby is not None and standby.state is CopyState.WHOLE:
             return f"{target} has a copy, and takes over soon; running jobs finish first"
@@ -159,7 +161,7 @@ async def move(
     """Move the volume's group to a node without loss. `force` gives unnamed volumes up."""
     view = await client.read(*TABLES)
     row, target = volume_group_with(view, volume), view.find_node(to, to_act=True)
-    if target.id == row.owner and row.moves_to is None:
+    if target.id == row.primary and row.moves_to is None:
         tell(accepted(row, "unchanged"))
         return
     if target.id != row.moves_to:
@@ -177,14 +179,14 @@ def _check_move(view: View, row: VolumeGroup, target: Node, *, force: bool) -> N
         raise Conflict(f"{cannot}: its standby is taking over", hint="meshswarm volume ls")
     if row.is_lost:
         way = prospect_of(view, row)
-        raise Conflict(f"{cannot}: {name_of(view, row.owner)} is down, and {way}")
-    if row.owner in view.nodes and gives_no_snapshot(view.nodes[row.owner], row):
+        raise Conflict(f"{cannot}: {name_of(view, row.primary)} is down, and {way}")
+    if row.primary in view.nodes and gives_no_snapshot(view.nodes[row.primary], row):
         hint = f"meshswarm volume takeover {row.main_volume}"
         raise Conflict(f"{cannot} without loss: its pool can take no last snapshot", hint=hint)
-    if target.id == row.owner:
+    if target.id == row.primary:
         hint = f"meshswarm volume move {row.main_volume} --cancel"
         raise Conflict(f"{row.title} is being moved away from {target.name}", hint=hint)
-    if (first := leaders_in(view).get(row.id)) is not None and first.owner != target.id:
+    if (first := leaders_in(view).get(row.id)) is not None and first.primary != target.id:
         hint = f"to move both: meshswarm volume move {first.main_volume} --to {target.name}"
         raise Conflict(f"{cannot}: it must stay with {first.title}", hint=hint)
     _check_target(view, row, target, cannot, force=force)
@@ -203,7 +205,7 @@ def _check_target(view: View, row: VolumeGroup, target: Node, cannot: str, *, fo
         raise Conflict(f"{cannot}, which takes no tasks now", hint="meshswarm node ls")
     if bound_by(view, target.id, row.volumes):
         raise Conflict(f"{cannot}, which has other data of that name", hint="meshswarm volume ls")
-    slots = bound_by(view, row.owner, row.volumes)
+    slots = bound_by(view, row.primary, row.volumes)
     if not force and (unnamed := [one.key for one in slots if one.unnamed_of in view.services]):
         raise Conflict(
             f"the unnamed volumes of {listed(unnamed)} cannot move",
@@ -214,8 +216,8 @@ def _check_target(view: View, row: VolumeGroup, target: Node, cannot: str, *, fo
 def _check_streaming(view: View, row: VolumeGroup, target: Node, cannot: str) -> None:
     if not can_own(view, row)(target):
         raise Conflict(f"{cannot}, which has another architecture or is outside the overlay")
-    if not tasks_using(view, row.owner, row.names):
-        lack = lack_on_owner(view, row)
+    if not tasks_using(view, row.primary, row.names):
+        lack = lack_on_primary(view, row)
         hint = f"free capacity for it first: {lack}" if lack else "start it first"
         raise Conflict(f"{cannot}: only a running PostgreSQL can be copied", hint=hint)
 
@@ -240,20 +242,22 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
     """Return what a takeover of the volume's group would lose. Raises `Conflict` if none can be."""
     view = await client.read(*TABLES)
     row = volume_group_with(view, volume)
-    owner = name_of(view, row.owner)
+    primary = name_of(view, row.primary)
     command: AcceptLoss | SeizeVolumeGroup
     if row.takeover is not None and row.is_lost:
         command = AcceptLoss(id=row.id, takeover=row.takeover.number)
-    elif row.owner in view.nodes and view.nodes[row.owner].sickness:
+    elif row.primary in view.nodes and view.nodes[row.primary].sickness:
         command = SeizeVolumeGroup(id=row.id, epoch=row.epoch)
     else:
         raise Conflict(
-            f"{row.title} is on {owner}, which is neither down nor unhealthy",
+            f"{row.title} is on {primary}, which is neither down nor unhealthy",
             hint=f"to move it without loss: meshswarm volume move {volume} --to NODE",
         )
     node_id, lost = await _best_copy(client, view, row)
     doubt = doubt_of_fence(view, row)
-    kept = f"{owner} no longer has them" if row.is_gone else f"if {owner} returns, it retains them"
+    kept = (
+        f"{primary} no longer has them" if row.is_gone else f"if {primary} returns, it retains them"
+    )
     if lack := lack_of_room(view, row, node_id):
         kept += f"; {lack}, so the tasks wait for capacity"
     if against := why_cannot_start(view, row, node_id):
@@ -271,7 +275,7 @@ async def _best_copy(client: Client, view: View, row: VolumeGroup) -> tuple[Node
     if (best := best_offer(view, row)) is not None:
         return best[0], lack_of(view, row, best[1])
     # Standbys make no offer while the tasks may still run.
-    may_run = not is_lost(view, row.owner) or is_deputised(view, row) or row.may_have_other_writer
+    may_run = not is_lost(view, row.primary) or is_deputised(view, row) or row.may_have_other_writer
     statuses = await copy_statuses(client, view) if may_run else {}
     copies = [
         (copied_ms(row, status.snapshot), one.node_id)

@@ -59,7 +59,7 @@ async def move_volume(
     view = await client.read(*{*TABLES, Table.STACKS})
     group = groups_by_volume(view).get(volume := volume_name(view, volume))
     if group is not None and (
-        source is None or view.find_node(source, to_act=True).id == group.owner
+        source is None or view.find_node(source, to_act=True).id == group.primary
     ):
         await takeovers.move(
             client, volume, to, force=force, detach=detach, wait_s=timeout_s, tell=tell

@@ -148,7 +148,7 @@ def progress(view: View, goal: Goal) -> tuple[SlotProgress, ...]:
                 slots.append(SlotProgress(name=name, service=name, state="waiting", why=why))
     slots.extend(_still_on(view, goal, task) for task in _to_leave(view, goal))
     for row, why in groups_to_leave(view, goal.empty):
-        name, node, hint = row.title, node_name(view, row.owner), "meshswarm volume ls"
+        name, node, hint = row.title, node_name(view, row.primary), "meshswarm volume ls"
         slots.append(
             SlotProgress(name=name, service=name, state="still", node=node, why=why, hint=hint)
         )

@@ -44,5 +44,5 @@ def work_on_groups(view: View, service: Service) -> str:
 def groups_to_leave(view: View, nodes: Collection[NodeId]) -> Iterator[tuple[VolumeGroup, str]]:
     """Yield the groups that leave these nodes without a user's help, each with its prospect."""
     for row in sorted_groups(view):
-        if row.names and row.owner in nodes and not (way := prospect_of(view, row)).command:
+        if row.names and row.primary in nodes and not (way := prospect_of(view, row)).command:
             yield row, way.text

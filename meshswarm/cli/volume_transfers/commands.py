@@ -128,7 +128,7 @@ def _volume_group_row(view: View, row: VolumeGroup) -> dict[str, object] | None:
         id=row.id,
         kind=TransferKind.MOVE,
         names=row.names,
-        source=row.owner,
+        source=row.primary,
         target=target,
         phase=TransferPhase.STOPPING if step and not step.is_stopped else TransferPhase.COPYING,
         started_at_ms=step.began_ms if step else 0,

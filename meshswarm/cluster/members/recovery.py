@@ -150,7 +150,7 @@ def leaving_out(view: View, lost: Sequence[NodeId]) -> Iterator[Command]:
     Such a manager renews its leases itself. If it is only cut off, its tasks still serve. The
     lost managers may also have decided that a standby is no longer synchronous.
     """
-    owned = [row for row in sorted_groups(view) if [row.owner] == list(lost)]
+    owned = [row for row in sorted_groups(view) if [row.primary] == list(lost)]
     if owned and lost[0] in view.nodes:
         yield RecordNodeEvent(node_id=lost[0], event=LEFT_OUT, message="its tasks may still serve")
         for row in owned:

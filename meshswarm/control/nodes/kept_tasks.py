@@ -80,8 +80,8 @@ def awaited_tasks(view: View, node_id: NodeId) -> list[str]:
 def _moves(view: View, row: VolumeGroup, node_id: NodeId) -> bool:
     """Return whether the group is leaving the node or is about to, or is on its way to the node."""
     if row.takeover is not None:
-        return node_id in (row.owner, row.takeover.target)
-    return row.owner == node_id and (is_switching(row) or target_of(view, row) is not None)
+        return node_id in (row.primary, row.takeover.target)
+    return row.primary == node_id and (is_switching(row) or target_of(view, row) is not None)
 
 
 def _has_a_way_out(state: PassState, task: Task) -> bool:

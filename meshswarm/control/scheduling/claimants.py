@@ -13,7 +13,7 @@ from meshswarm.control.scheduling.loads import Claim
 from meshswarm.control.scheduling.priorities import turn_of
 from meshswarm.control.scheduling.units import Unit, goes_on, part_of, unit_of
 from meshswarm.control.services.slots import Slot, slots_of
-from meshswarm.control.standby.candidates import STALL_MS, next_owners, ways_out
+from meshswarm.control.standby.candidates import STALL_MS, next_primaries, ways_out
 from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
@@ -92,12 +92,12 @@ def _is_wanted(service: Service, slot: Slot) -> bool:
 def moves_in(view: View, vacancies: Vacancies) -> Iterator[Request]:
     """Yield the requests of units whose data has reached another node, or is on its way there."""
     for row in _unsettled_groups(view, vacancies):
-        unit, takeover = unit_of(view, row.owner, row.volumes), row.takeover
-        if not is_lost(view, row.owner):
-            yield Request(unit, [row.owner], TO_START, preempts=True)
+        unit, takeover = unit_of(view, row.primary, row.volumes), row.takeover
+        if not is_lost(view, row.primary):
+            yield Request(unit, [row.primary], TO_START, preempts=True)
         until_ms = takeover.began_ms + STALL_MS if takeover and not takeover.target else None
         if until_ms is None or view.clock_ms < until_ms:
-            yield Request(unit, next_owners(view, row), TO_MOVE, until_ms, preempts=True)
+            yield Request(unit, next_primaries(view, row), TO_MOVE, until_ms, preempts=True)
     for one in unfinished(view) if vacancies.families else ():
         source = one.source if one.kind is TransferKind.MOVE else one.replaces
         if source is not None and not one.phase.is_failure and not is_lost(view, one.target):
@@ -109,15 +109,19 @@ def ways_out_in(
     view: View, vacancies: Vacancies, returns: Callable[[NodeId], list[Claim]]
 ) -> Iterator[list[Request]]:
     """Yield the alternatives of each group that other tasks have crowded out of its primary."""
-    for row in (one for one in _unsettled_groups(view, vacancies) if not is_lost(view, one.owner)):
-        parts = unit_of(view, row.owner, row.volumes).essentials
+    for row in (
+        one for one in _unsettled_groups(view, vacancies) if not is_lost(view, one.primary)
+    ):
+        parts = unit_of(view, row.primary, row.volumes).essentials
         slots = {slot for one in parts for slot in one.slots}
         tasks = (task for name, _ in slots for task in view.tasks_of(view.service_ids[name]))
         own = [one for one in tasks if (one.service_name, slot_of(one)) in slots]
         if not own or any(one.is_live and one.node_id is not None for one in own):
             continue
         last = max(own, key=lambda one: (one.node_id is not None, one.created_at_ms, one.id))
-        if last.ending is Reason.PREEMPTED or not any(slots & x.slots for x in returns(row.owner)):
+        if last.ending is Reason.PREEMPTED or not any(
+            slots & x.slots for x in returns(row.primary)
+        ):
             since_ms = min((x.created_at_ms for x in own if x.is_live), default=view.clock_ms)
             ways = ways_out(view, row, since_ms)
             yield [Request(x, [node], TO_MOVE, until_ms) for node, until_ms in ways for x in parts]
@@ -130,6 +134,8 @@ def _unsettled_groups(view: View, vacancies: Vacancies) -> list[VolumeGroup]:
         ids = vacancies.families.keys() & map(view.service_ids.get, row.services)
         tasks = (task for one in ids for task in view.tasks_of(one))
         is_moving = row.takeover or row.moves_to or not vacancies.services.isdisjoint(ids)
-        return bool(ids and (is_moving or any(x.is_live and x.node_id != row.owner for x in tasks)))
+        return bool(
+            ids and (is_moving or any(x.is_live and x.node_id != row.primary for x in tasks))
+        )
 
     return sorted(filter(is_unsettled, view.volume_sets.values()), key=partial(turn_of, view))

@@ -33,9 +33,9 @@ def can_run(members: list[ServiceSpec], *, streams: bool = False) -> Callable[[N
 def can_own(view: View, row: VolumeGroup) -> Callable[[Node], bool]:
     """Return a function that tells whether a node could own this volume group."""
     fits = can_run(members_of(view, row), streams=row.policy.streams)
-    if not row.policy.streams or row.owner not in view.nodes:
+    if not row.policy.streams or row.primary not in view.nodes:
         return fits
-    own = view.nodes[row.owner]  # PostgreSQL's files differ between architectures
+    own = view.nodes[row.primary]  # PostgreSQL's files differ between architectures
     return lambda node: (
         fits(node)
         and node.description.arch == own.description.arch
@@ -45,7 +45,7 @@ def can_own(view: View, row: VolumeGroup) -> Callable[[Node], bool]:
 
 def possible_copies(view: View, row: VolumeGroup) -> int:
     """Return how many of the copies that the group asks for the cluster's nodes could keep."""
-    others = (node for node in view.nodes.values() if node.id != row.owner)
+    others = (node for node in view.nodes.values() if node.id != row.primary)
     return min(row.policy.copies, sum(map(can_own(view, row), others)))
 
 
@@ -66,7 +66,7 @@ def takers_of(view: View, row: VolumeGroup) -> list[Standby]:
     return [one for one in complete if can_start_groups(view, one.node_id)]
 
 
-def next_owners(view: View, row: VolumeGroup) -> list[NodeId]:
+def next_primaries(view: View, row: VolumeGroup) -> list[NodeId]:
     """Return the nodes to which the volume group is moving, the likeliest first."""
     if target := (row.takeover.target if row.takeover else row.moves_to):
         return [target] if can_start_groups(view, target) else []
@@ -95,4 +95,4 @@ def _gets_copy(row: VolumeGroup, node: Node) -> bool:
         return node.id == row.stream.sync
     if (standby := row.standby(node.id)) is not None:
         return not standby.obstacle
-    return node.id != row.owner and not node.description.low_volume_pool
+    return node.id != row.primary and not node.description.low_volume_pool

@@ -10,7 +10,7 @@ from meshswarm.control.services.restart import is_failure, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.standby.candidates import can_own, is_only_manager
-from meshswarm.control.standby.room import lack_on_owner
+from meshswarm.control.standby.room import lack_on_primary
 from meshswarm.control.standby.standbys import is_being_replaced, may_have_to_take_over
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.formats.text_codes import CROWDED, FAILING
@@ -36,14 +36,14 @@ WORKED_MS = 120_000
 
 def cause_to_leave(view: View, row: VolumeGroup, now_ms: int) -> str:
     """Return what keeps the primary from serving the group, as a clause; "" if nothing does."""
-    owner = view.nodes[row.owner]
-    if owner.is_sick_for_groups:
-        return owner.sickness
-    if owner.state is NodeState.UNSTABLE:
+    primary = view.nodes[row.primary]
+    if primary.is_sick_for_groups:
+        return primary.sickness
+    if primary.state is NodeState.UNSTABLE:
         return "it went down again and again"
-    if lack_on_owner(view, row):
+    if lack_on_primary(view, row):
         return CROWDED
-    if why_cannot_start(view, row, row.owner) and is_failing(view, row):
+    if why_cannot_start(view, row, row.primary) and is_failing(view, row):
         return "it could not start the tasks"
     was_tried = any(one.cause == FAILING and now_ms < one.at_ms + TRIAL_MS for one in row.history)
     is_due = not was_tried and any(_fails_here(view, row, *one) for one in _slots(view, row))
@@ -52,13 +52,13 @@ def cause_to_leave(view: View, row: VolumeGroup, now_ms: int) -> str:
 
 def is_unsuited(view: View, row: VolumeGroup) -> bool:
     """Return whether the primary is drained, shuts down, or no longer meets the constraints."""
-    owner = view.nodes[row.owner]
-    if owner.availability is Availability.DRAIN or owner.is_shutting_down:
+    primary = view.nodes[row.primary]
+    if primary.availability is Availability.DRAIN or primary.is_shutting_down:
         return True
     # An engine that does not answer makes its node unhealthy once that has lasted.
-    has_pool = not why_no_groups(owner, streams=row.policy.streams)
-    is_judged = has_pool and RuntimeKind.DOCKER in owner.description.runtimes
-    return is_judged and not can_own(view, row)(owner)
+    has_pool = not why_no_groups(primary, streams=row.policy.streams)
+    is_judged = has_pool and RuntimeKind.DOCKER in primary.description.runtimes
+    return is_judged and not can_own(view, row)(primary)
 
 
 def stays_in_shutdown(view: View, row: VolumeGroup) -> bool:
@@ -66,9 +66,9 @@ def stays_in_shutdown(view: View, row: VolumeGroup) -> bool:
 
     On any other node, the tasks would lose their lease as soon as that host is off.
     """
-    owner = view.nodes[row.owner]
-    is_asked = row.moves_to is not None or owner.availability is Availability.DRAIN
-    return owner.is_shutting_down and not is_asked and is_only_manager(view, owner)
+    primary = view.nodes[row.primary]
+    is_asked = row.moves_to is not None or primary.availability is Availability.DRAIN
+    return primary.is_shutting_down and not is_asked and is_only_manager(view, primary)
 
 
 def _fails_here(view: View, row: VolumeGroup, service: Service, slot: Slot) -> bool:
@@ -81,7 +81,7 @@ def _fails_here(view: View, row: VolumeGroup, service: Service, slot: Slot) -> b
     else:
         is_waiting = slot.live.status.state < TaskState.RUNNING
     last = slot.dead[-2:]
-    return is_waiting and all(one.node_id == row.owner and is_failure(one) for one in last)
+    return is_waiting and all(one.node_id == row.primary and is_failure(one) for one in last)
 
 
 def _slots(view: View, row: VolumeGroup) -> Iterator[tuple[Service, Slot]]:
@@ -98,7 +98,7 @@ def working_since_ms(view: View, row: VolumeGroup, now_ms: int) -> int | None:
     """Return since when all tasks with the group's volumes run; None unless all are healthy."""
     tasks = (slot.live or slot.latest for _, slot in _slots(view, row))
     lasting = [one for one in tasks if one is None or one.status.state is not TaskState.COMPLETE]
-    well = [one for one in lasting if one and one.is_healthy and one.node_id == row.owner]
+    well = [one for one in lasting if one and one.is_healthy and one.node_id == row.primary]
     if len(well) < len(lasting) or row.takeover is not None:
         return None
     return max((began_ms(one, now_ms) for one in well), default=None)
@@ -108,7 +108,7 @@ def is_failing(view: View, row: VolumeGroup) -> bool:
     """Return whether the group cannot be set up, or one of its tasks has failed on the primary."""
     is_blocked = bool(row.obstacle) and not row.is_ready
     failed = (last_failure(slot) for _, slot in _slots(view, row) if failures(slot))
-    return is_blocked or any(task is not None and task.node_id == row.owner for task in failed)
+    return is_blocked or any(task is not None and task.node_id == row.primary for task in failed)
 
 
 def users_of(view: View, row: VolumeGroup) -> list[str]:

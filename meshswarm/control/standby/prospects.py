@@ -25,8 +25,8 @@ def prospect_of(view: View, row: VolumeGroup) -> Prospect:
         text = f"{prospect_of_data(view, row).text}, but {lost.source_name} has retained its data"
         command = f"meshswarm volume takeover {row.main_volume} --back"
         lead = "to use that"
-        if row.owner in view.nodes:
-            lead = f"start {name_of(view, row.owner)} and nothing is lost, or use that data"
+        if row.primary in view.nodes:
+            lead = f"start {name_of(view, row.primary)} and nothing is lost, or use that data"
         return Prospect(f"{text}, which lacks {writes_since(lost)}", command, lead)
     return without_room(view, row) or prospect_if_room(view, row)
 
@@ -34,7 +34,7 @@ def prospect_of(view: View, row: VolumeGroup) -> Prospect:
 def last_retained(view: View, row: VolumeGroup) -> Switch | None:
     """Return the last takeover whose source is back with its data, if the present primary is lost
     and no node that is up has a copy."""
-    if not all(is_lost(view, one) for one in (row.owner, *whole_copies(view, row))):
+    if not all(is_lost(view, one) for one in (row.primary, *whole_copies(view, row))):
         return None
     since_ms = view.clock_ms - REPLACED_DAYS * 86_400_000
     kept = takewhile(lambda one: one.cause != WAY_BACK and one.at_ms > since_ms, row.history[::-1])

@@ -28,14 +28,18 @@ def lack_of_room(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     """Return what another node lacks for the volume group's tasks, as a clause; "" if they fit."""
     if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
         return lack
-    unit = unit_of(view, row.owner, row.volumes)
+    unit = unit_of(view, row.primary, row.volumes)
     if _must_fit_whole(view, row):
         fellows = (one for one in company_of(view, row)[1] if one.id != row.id)
         if lack := next(filter(None, (why_cannot_start(view, x, node_id) for x in fellows)), ""):
             return lack
         # Tasks that a move does not stop follow it later, and healthy tasks preempt none.
-        stopped = {one.id for one in tasks_beside(view, row.owner, row.volumes, with_anchors=True)}
-        others = (one for one in view.tasks_on(row.owner) if one.is_live and one.id not in stopped)
+        stopped = {
+            one.id for one in tasks_beside(view, row.primary, row.volumes, with_anchors=True)
+        }
+        others = (
+            one for one in view.tasks_on(row.primary) if one.is_live and one.id not in stopped
+        )
         follow = any(unit.fills(one.service_name, slot_of(one)) for one in others)
         if lack := shortage(view, unit, node_id, () if follow else lesser(view, unit.priority)):
             return lack
@@ -52,15 +56,15 @@ def lack_after_loss(view: View, row: VolumeGroup, node_id: NodeId) -> str:
         return lack
     fellows = {one.id for one in company_of(view, row)[1]}
     others = (
-        one for one in sorted_groups(view) if one.owner == row.owner and one.id not in fellows
+        one for one in sorted_groups(view) if one.primary == row.primary and one.id not in fellows
     )
     rows = (one for one in others if one.standby(node_id) and one.policy.copies == 1)
     rivals: dict[str, Unit] = {}
     for other in (one for one in rows if turn_of(view, one) < turn_of(view, row)):
-        for part in unit_of(view, other.owner, other.volumes).essentials:
+        for part in unit_of(view, other.primary, other.volumes).essentials:
             if not shortage(view, part, node_id, lesser(view, part.priority)):
                 rivals.setdefault(other.title, part)
-    unit = unit_of(view, row.owner, row.volumes)
+    unit = unit_of(view, row.primary, row.volumes)
     lack = _lack_for_essentials(view, unit, node_id, list(rivals.values()))
     return f"{lack} after a takeover of {listed(list(rivals), most=3)}" if lack and rivals else lack
 
@@ -76,15 +80,15 @@ def lack_everywhere(found: Iterable[str]) -> str:
     return listed(lacks) if lacks and all(lacks) else ""
 
 
-def lack_on_owner(view: View, row: VolumeGroup) -> str:
+def lack_on_primary(view: View, row: VolumeGroup) -> str:
     """Return what the primary lacks, if no service with a standby can start there; else ""."""
     waits = any(view.service_ids.get(name) in view.unplaced for name in row.services)
-    if not waits or row.owner not in view.nodes:
+    if not waits or row.primary not in view.nodes:
         return ""
-    unit = unit_of(view, row.owner, row.volumes)
-    live = {(one.service_name, slot_of(one)) for one in view.tasks_on(row.owner) if one.is_live}
+    unit = unit_of(view, row.primary, row.volumes)
+    live = {(one.service_name, slot_of(one)) for one in view.tasks_on(row.primary) if one.is_live}
     is_served = any(not live.isdisjoint(one.slots) for one in unit.essentials)
-    return "" if is_served else _lack_for_essentials(view, unit, row.owner)
+    return "" if is_served else _lack_for_essentials(view, unit, row.primary)
 
 
 def _may_lack(view: View, row: VolumeGroup) -> bool:
@@ -112,14 +116,14 @@ def _lack_of_company(view: View, row: VolumeGroup, node_id: NodeId) -> str:
 
 def _must_fit_whole(view: View, row: VolumeGroup) -> bool:
     """Return whether the group is better off on its primary than on a node for only some tasks."""
-    owner = view.nodes.get(row.owner)
-    if owner is None or owner.state is not NodeState.READY:
+    primary = view.nodes.get(row.primary)
+    if primary is None or primary.state is not NodeState.READY:
         return False
-    if owner.is_sick_for_groups or owner.is_shutting_down:
+    if primary.is_sick_for_groups or primary.is_shutting_down:
         return False
     # A move stops the volume group's other tasks, so the primary seems free until they start again.
     is_crowded = row.takeover is not None and row.takeover.cause == CROWDED
-    return not is_crowded and not lack_on_owner(view, row)
+    return not is_crowded and not lack_on_primary(view, row)
 
 
 def _lack_for_essentials(

@@ -50,12 +50,12 @@ def shape_groups(state: PassState) -> None:
         if not rows and not (wanted.is_joint and len(nodes_with(state, wanted)) > 1):
             _create(state, wanted)
         elif not wanted.policy.streams:
-            _gather(state, wanted, rows[0].owner if rows else None)
+            _gather(state, wanted, rows[0].primary if rows else None)
     for row in sorted_groups(state.view):
-        if not row.is_ended and _is_ready(state.view, row.owner):
+        if not row.is_ended and _is_ready(state.view, row.primary):
             _reshape(state, row, wishes)
     for row in sorted_groups(state.view):
-        users = tasks_using(state.view, row.owner, row.changes) if row.changes else ()
+        users = tasks_using(state.view, row.primary, row.changes) if row.changes else ()
         stop_tasks(state, (task for task in users if task.fencing.index < row.changed_at))
 
 
@@ -136,31 +136,31 @@ def _create(state: PassState, wanted: Wanted) -> None:
         return
     if wanted.policy.streams and len(wanted.names) > 1:
         return
-    owner = nodes.pop()
-    if not _is_ready(view, owner) or not can_keep(view.nodes[owner], wanted.members):
+    primary = nodes.pop()
+    if not _is_ready(view, primary) or not can_keep(view.nodes[primary], wanted.members):
         return
-    changes = _joining(state, owner, wanted.names)
+    changes = _joining(state, primary, wanted.names)
     if changes.keys() == wanted.names:
         if not wanted.policy.streams:
-            unused = _restored_beside(view, owner, wanted)
-            changes |= _joining(state, owner, unused[: MAX_VOLUMES - len(changes)])
+            unused = _restored_beside(view, primary, wanted)
+            changes |= _joining(state, primary, unused[: MAX_VOLUMES - len(changes)])
         group_id = digest_id("volume set", min(wanted.names), view.index, state.now_ms)
         services = tuple(spec.name for spec in wanted.members)
         shape = ShapeVolumeGroup(
-            id=group_id, node_id=owner, policy=wanted.policy, services=services
+            id=group_id, node_id=primary, policy=wanted.policy, services=services
         )
         state.do(evolve(shape, changes=changes, former_switches=_former_switches(view, services)))
 
 
-def _restored_beside(view: View, owner: NodeId, wanted: Wanted) -> list[str]:
+def _restored_beside(view: View, primary: NodeId, wanted: Wanted) -> list[str]:
     """Return the unused volumes that a restore has brought along from a lost node.
 
     They came because they were in the group that has ended there, so they get a standby again.
     """
-    restores = (row for row in view.restores.values() if row.replaces and row.node_id == owner)
+    restores = (row for row in view.restores.values() if row.replaces and row.node_id == primary)
     names = {name for row in restores if wanted.names & {*row.names} for name in row.names}
     names -= {*wanted.names, *groups_by_volume(view)}
-    present = (data for data in data_in(view) if data.node_id == owner) if names else ()
+    present = (data for data in data_in(view) if data.node_id == primary) if names else ()
     unused = (data.name for data in present if data.name in names and not data.services)
     return [name for name in unused if NAME.fullmatch(name)]
 
@@ -172,12 +172,12 @@ def _former_switches(view: View, services: Iterable[str]) -> tuple[Switch, ...]:
     return tuple(found[at_ms] for at_ms in sorted(found)[-MAX_HISTORY:])
 
 
-def _joining(state: PassState, owner: NodeId, names: Iterable[str]) -> dict[str, Change]:
+def _joining(state: PassState, primary: NodeId, names: Iterable[str]) -> dict[str, Change]:
     """Return how each of these volumes joins a volume group; leave out those that cannot."""
     found: dict[str, Change] = {}
     for name in sorted(names):
         holders = holders_of(state, name)
-        if holders <= {owner} and transfer_using(state.view, owner, name) is None:
+        if holders <= {primary} and transfer_using(state.view, primary, name) is None:
             found[name] = Change.ADOPT if holders else Change.CREATE
     return found
 
@@ -205,7 +205,7 @@ def _reshape(state: PassState, row: VolumeGroup, wishes: Wishes) -> None:
             new |= {name for name in names if row.changes.get(name) is Change.RELEASE}
         fits = len(new | row.volumes) <= (1 if row.policy.streams else MAX_VOLUMES)
         if fits and not (new and any(slots_to_carry(state.view, one) for one in own)):
-            changes = _joining(state, row.owner, new)
+            changes = _joining(state, row.primary, new)
         changes |= dict.fromkeys(sorted(leaving), Change.RELEASE)
     policy = own[0].policy if own else row.policy
     members = {spec.name for one in own for spec in one.members}
@@ -213,7 +213,7 @@ def _reshape(state: PassState, row: VolumeGroup, wishes: Wishes) -> None:
         members &= set(row.services)
     services = tuple(sorted(members))
     if changes or (policy, services) != (row.policy, row.services):
-        shape = ShapeVolumeGroup(id=row.id, node_id=row.owner, policy=policy, services=services)
+        shape = ShapeVolumeGroup(id=row.id, node_id=row.primary, policy=policy, services=services)
         notes = bool(leaving) and managers_know(state.view, WITH_SAFE_DEFAULTS)
         state.do(evolve(shape, changes=changes, notes_stranded=notes))
 
@@ -223,13 +223,13 @@ def _can_join(view: View, row: VolumeGroup, first: VolumeGroup, wanted: Wanted) 
 
     A group that has copies waits until the leading group can get new ones, unless it never could.
     """
-    owner = view.nodes[row.owner]
-    is_low = owner.description.low_disk or owner.description.low_volume_pool
-    is_well = owner.availability is not Availability.DRAIN and not (owner.ailments or is_low)
+    primary = view.nodes[row.primary]
+    is_low = primary.description.low_disk or primary.description.low_volume_pool
+    is_well = primary.availability is not Availability.DRAIN and not (primary.ailments or is_low)
     is_busy = first.moves_to or is_switching(first) or is_being_restored(view, first)
-    others = (node for node in view.nodes.values() if node.id != row.owner)
+    others = (node for node in view.nodes.values() if node.id != row.primary)
     loses_copy = row.standbys and any(map(can_run(list(wanted.members)), others))
     is_copied = not loses_copy or any(_is_ready(view, one.node_id) for one in first.standbys)
     fits = len(first.volumes | wanted.names) <= (1 if first.policy.streams else MAX_VOLUMES)
-    is_near = first.owner == row.owner and not (owner.is_shutting_down or first.obstacle)
+    is_near = first.primary == row.primary and not (primary.is_shutting_down or first.obstacle)
     return is_near and is_well and is_copied and fits and not is_busy and not has_own_snapshots(row)

@@ -57,7 +57,7 @@ def choose_standbys(state: PassState) -> None:
         before = {one.node_id for one in row.standbys}
         chosen = before & nodes.keys()
         if row.takeover is None:
-            if not row.is_ended and row.owner in nodes and nodes[row.owner].state in ANSWERING:
+            if not row.is_ended and row.primary in nodes and nodes[row.primary].state in ANSWERING:
                 chosen, heir = _chosen(state, row, copies)
             if chosen != before or not all(one in nodes for one in row.dropped):
                 copies.update(chosen - before)
@@ -70,10 +70,10 @@ def choose_standbys(state: PassState) -> None:
 
 def _follow(state: PassState, row: VolumeGroup, first: VolumeGroup) -> None:
     """Move the volume group to the node of its leading group, once that group stays there."""
-    node = state.view.nodes.get(first.owner)
+    node = state.view.nodes.get(first.primary)
     stays = node and is_open(node) and not (first.takeover or first.moves_to)
-    is_due = node and stays and node.id != row.owner and can_own(state.view, row)(node)
-    target = first.owner if is_due and not lack_of_room(state.view, row, first.owner) else None
+    is_due = node and stays and node.id != row.primary and can_own(state.view, row)(node)
+    target = first.primary if is_due and not lack_of_room(state.view, row, first.primary) else None
     if row.takeover is None and row.moves_to != target:
         if target and row.failure and state.now_ms < row.failed_ms + FOLLOW_AGAIN_MS:
             state.wake(row.failed_ms + FOLLOW_AGAIN_MS)
@@ -106,7 +106,7 @@ def _chosen(
     is_able = can_own(view, row)
     # A former standby first removes its copy. Otherwise it could take over from a primary that has
     # not learned of its return, and so does not need its promises.
-    taken = {row.owner, *row.dropped}.union(*(holders_of(state, name) for name in row.volumes))
+    taken = {row.primary, *row.dropped}.union(*(holders_of(state, name) for name in row.volumes))
     able = [node for node in view.sorted_nodes() if node.id not in taken and is_able(node)]
     left = [node for node in able if _is_fit(state, row, node)]
     if _lacks_room_everywhere(view, row):
@@ -116,7 +116,7 @@ def _chosen(
     best: list[Node] = []
     parting = _parting(view, row, left)
     while left and len(best) < row.policy.copies:
-        zones = {node.labels.get(ZONE_LABEL) for node in (view.nodes[row.owner], *best)}
+        zones = {node.labels.get(ZONE_LABEL) for node in (view.nodes[row.primary], *best)}
         left.sort(key=lambda node: (parting[node.id], _rank(row, node, zones, vital, copies)))
         passing = [node for node in left if not why_cannot_start(view, row, node.id)] or left
         roomy = (node for node in passing if not any_lack(view, row, node.id))
@@ -141,26 +141,26 @@ def _parting(view: View, row: VolumeGroup, nodes: list[Node]) -> dict[NodeId, tu
     whether it lacks the leading volume group's data."""
     company, (first, *_) = company_of(view, row)
     fits = can_run(list(company), streams=row.policy.streams)
-    near = () if first.id == row.id else (first.owner, *(one.node_id for one in first.standbys))
+    near = () if first.id == row.id else (first.primary, *(one.node_id for one in first.standbys))
     return {x.id: (not fits(x), x.id not in near) for x in nodes}
 
 
 def may_have_to_take_over(view: View, row: VolumeGroup, node_id: NodeId) -> bool:
     """Return whether the volume group is moving to this node's copy, or its primary is failing."""
-    own, owner = row.standby(node_id), view.nodes.get(row.owner)
-    if own is None or owner is None or not row.names or own.state is CopyState.COPYING:
+    own, primary = row.standby(node_id), view.nodes.get(row.primary)
+    if own is None or primary is None or not row.names or own.state is CopyState.COPYING:
         return False
-    return _fails(owner) or (row.takeover is not None and row.takeover.target == node_id)
+    return _fails(primary) or (row.takeover is not None and row.takeover.target == node_id)
 
 
-def _fails(owner: Node) -> bool:
-    return owner.state not in ANSWERING or owner.is_sick_for_groups
+def _fails(primary: Node) -> bool:
+    return primary.state not in ANSWERING or primary.is_sick_for_groups
 
 
 def is_being_replaced(view: View, row: VolumeGroup, node_id: NodeId) -> bool:
     """Return whether the node has a copy that the group needs until another one is complete."""
-    own, owner = row.standby(node_id), view.nodes.get(row.owner)
-    if own is None or owner is None or not row.names or _fails(owner):
+    own, primary = row.standby(node_id), view.nodes.get(row.primary)
+    if own is None or primary is None or not row.names or _fails(primary):
         return False
     chosen, _ = _chosen(PassState(view, view.clock_ms), row, Counter())
     nodes = (view.nodes[one] for one in chosen - {node_id})

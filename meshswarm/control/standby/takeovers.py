@@ -27,7 +27,7 @@ from meshswarm.control.standby.leaving import (
 from meshswarm.control.standby.prospects import without_room
 from meshswarm.control.standby.room import (
     lack_of_room,
-    lack_on_owner,
+    lack_on_primary,
 )
 from meshswarm.control.standby.shapes import stop_in_order, stop_tasks
 from meshswarm.control.standby.standbys import ANSWERING
@@ -63,7 +63,7 @@ from meshswarm.store.lookups.volume_transfers import (
     tasks_beside,
     tasks_using,
 )
-from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, NoteStopped, SwitchOwner
+from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, NoteStopped, SwitchPrimary
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 
@@ -117,8 +117,8 @@ def drive_takeovers(
             before = row
             if row.takeover is not None and row.is_seized:
                 _take_from_sick(state, row, row.takeover)
-            elif is_lost(state.view, row.owner):
-                _replace_owner(state, row, silent_ms.get(row.owner, 0), liveness, policy)
+            elif is_lost(state.view, row.primary):
+                _replace_primary(state, row, silent_ms.get(row.primary, 0), liveness, policy)
             elif row.takeover is None:
                 _plan(state, row)
             elif row.is_lost:
@@ -133,9 +133,11 @@ def drive_takeovers(
 
 def patience_ms(view: View, row: VolumeGroup, policy: LivenessPolicy) -> int:
     """Return how long the primary must be silent before a standby takes over."""
-    owner = view.nodes.get(row.owner)
+    primary = view.nodes.get(row.primary)
     asked_ms = (round(1_000 * (one.task.lost_after_s or 0)) for one in members_of(view, row))
-    return max(_fenced_ms(row, policy, owner.restart_ms if owner else 0), policy.down_ms, *asked_ms)
+    return max(
+        _fenced_ms(row, policy, primary.restart_ms if primary else 0), policy.down_ms, *asked_ms
+    )
 
 
 def _fenced_ms(row: VolumeGroup, policy: LivenessPolicy, restart_ms: int = 0) -> int:
@@ -145,7 +147,7 @@ def _fenced_ms(row: VolumeGroup, policy: LivenessPolicy, restart_ms: int = 0) ->
     return lease_ms + lease_ms // CLOCKS_APART + margin_ms
 
 
-def _replace_owner(
+def _replace_primary(
     state: PassState, row: VolumeGroup, silent_ms: int, liveness: Liveness, policy: LivenessPolicy
 ) -> None:
     takeover = row.takeover
@@ -159,7 +161,7 @@ def _replace_owner(
         )
         state.do(begin)
         return
-    if row.owner not in state.view.nodes:
+    if row.primary not in state.view.nodes:
         silent_ms = state.now_ms - takeover.began_ms
     # An earlier leader may have answered the primary later than this manager knows.
     left_ms = patience_ms(state.view, row, policy) - min(silent_ms, liveness.leading_ms)
@@ -173,14 +175,14 @@ def _is_unused(view: View, row: VolumeGroup) -> bool:
     """Return whether no service, job or task has one of the group's volumes."""
     wishes = wishes_in(view)
     mounted = wishes.plain.union(*(one.names for one in wishes.groups))
-    return mounted.isdisjoint(row.volumes) and not tasks_using(view, row.owner, row.volumes)
+    return mounted.isdisjoint(row.volumes) and not tasks_using(view, row.primary, row.volumes)
 
 
 def _unheard_ms(view: View, row: VolumeGroup, policy: LivenessPolicy) -> int:
     """Return how long the tasks of a silent primary may have served on. Nobody can tell a power cut
     from a pulled cable. The store itself counts the time of an announced restart."""
-    has_announced = row.owner in view.nodes and view.nodes[row.owner].restart_ms > 0
-    may_run = not has_announced and tasks_using(view, row.owner, row.volumes)
+    has_announced = row.primary in view.nodes and view.nodes[row.primary].restart_ms > 0
+    may_run = not has_announced and tasks_using(view, row.primary, row.volumes)
     return _fenced_ms(row, policy) - UNHEARD_MS if may_run else 0
 
 
@@ -226,8 +228,8 @@ def _switch_to_best(state: PassState, row: VolumeGroup, takeover: Takeover) -> N
         state.do(evolve(_switch(state.view, row, takeover, best[0]), is_final=True))
 
 
-def _switch(view: View, row: VolumeGroup, takeover: Takeover, target: NodeId) -> SwitchOwner:
-    switch = SwitchOwner(id=row.id, takeover=takeover.number, node_id=target, keeps_history=True)
+def _switch(view: View, row: VolumeGroup, takeover: Takeover, target: NodeId) -> SwitchPrimary:
+    switch = SwitchPrimary(id=row.id, takeover=takeover.number, node_id=target, keeps_history=True)
     return evolve(switch, notes_stranded=managers_know(view, WITH_SAFE_DEFAULTS))
 
 
@@ -269,8 +271,8 @@ def _may_seize(view: View, row: VolumeGroup, now_ms: int) -> bool:
     A seizure ends tasks that may still serve, so it needs a copy that is likely to be bearable.
     It would not stop Docker Compose, which may use a volume group that has no service.
     """
-    owner = view.nodes[row.owner]
-    is_ill = owner.is_sick_for_groups and not owner.suffers(AilmentKind.STOPPING)
+    primary = view.nodes[row.primary]
+    is_ill = primary.is_sick_for_groups and not primary.suffers(AilmentKind.STOPPING)
     nodes = (view.nodes[one.node_id] for one in takers_of(view, row) if _is_new(row, one, now_ms))
     has_heir = any(_takes_group(view, row, x) and not x.description.low_volume_pool for x in nodes)
     return is_ill and has_heir and not _is_unused(view, row)
@@ -285,15 +287,15 @@ def _is_new(row: VolumeGroup, standby: Standby, now_ms: int) -> bool:
 
 
 def _seize(state: PassState, row: VolumeGroup) -> None:
-    cause = state.view.nodes[row.owner].sickness
+    cause = state.view.nodes[row.primary].sickness
     state.do(BeginTakeover(id=row.id, kind=TakeoverKind.LOST, cause=cause))
 
 
 def _take_from_sick(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:
     """Switch once the primary has fenced its tasks. This never keeps them stopped for a person."""
     view, cancel = state.view, CancelTakeover(id=row.id, takeover=takeover.number)
-    best, is_down = best_offer(view, row), is_lost(view, row.owner)
-    is_well = not is_down and not view.nodes[row.owner].ailments
+    best, is_down = best_offer(view, row), is_lost(view, row.primary)
+    is_well = not is_down and not view.nodes[row.primary].ailments
     is_too_old = best and not (is_bearable(view, row, best[1]) or _is_awaited(view, row))
     if (is_down and not takeover.is_stopped) or is_well:
         state.do(cancel)
@@ -303,7 +305,7 @@ def _take_from_sick(state: PassState, row: VolumeGroup, takeover: Takeover) -> N
         state.do(evolve(cancel, message=TOO_OLD))
     else:
         state.wake(takeover.began_ms + STALL_MS)
-        stop_tasks(state, tasks_beside(view, row.owner, row.volumes, with_anchors=True))
+        stop_tasks(state, tasks_beside(view, row.primary, row.volumes, with_anchors=True))
         _switch_to_best(state, row, takeover)
 
 
@@ -313,7 +315,7 @@ def _take_from_sick(state: PassState, row: VolumeGroup, takeover: Takeover) -> N
 def _plan(state: PassState, row: VolumeGroup) -> None:
     """Begin a takeover if the group must leave its primary, and a standby is close enough to it."""
     view = state.view
-    owner, cause = view.nodes[row.owner], cause_to_leave(view, row, state.now_ms)
+    primary, cause = view.nodes[row.primary], cause_to_leave(view, row, state.now_ms)
     if row.moves_to is None and not cause and not is_unsuited(view, row):
         return
     if row.moves_to is not None and not can_start_groups(view, row.moves_to):
@@ -324,17 +326,17 @@ def _plan(state: PassState, row: VolumeGroup) -> None:
     ):
         state.do(CancelTakeover(id=row.id, takeover=0, message=lack))
         return
-    sick_ms = max((one.at_ms for one in owner.events if one.event == SICK), default=0)
-    if owner.suffers(AilmentKind.STOPPING) and state.now_ms < sick_ms + TOGETHER_MS:
+    sick_ms = max((one.at_ms for one in primary.events if one.event == SICK), default=0)
+    if primary.suffers(AilmentKind.STOPPING) and state.now_ms < sick_ms + TOGETHER_MS:
         state.wake(sick_ms + TOGETHER_MS)
         return
-    is_urgent = owner.is_shutting_down or (sick_ms > row.failed_ms and owner.is_sick_for_groups)
+    is_urgent = primary.is_shutting_down or (sick_ms > row.failed_ms and primary.is_sick_for_groups)
     if row.failure and not is_urgent and state.now_ms < (again_ms := _again_ms(view, row)):
         state.wake(again_ms)
         return
-    if owner.state not in ANSWERING or (row.policy.streams and _stream_stays(state, row, cause)):
+    if primary.state not in ANSWERING or (row.policy.streams and _stream_stays(state, row, cause)):
         return
-    target = None if gives_no_snapshot(owner, row) else target_of(view, row)
+    target = None if gives_no_snapshot(primary, row) else target_of(view, row)
     if target is not None:
         state.do(BeginTakeover(id=row.id, kind=TakeoverKind.PLANNED, target=target, cause=cause))
     elif _cannot_hand_over(view, row) and _may_seize(view, row, state.now_ms):
@@ -348,7 +350,9 @@ def _again_ms(view: View, row: VolumeGroup) -> int:
 
 
 def _cannot_serve(view: View, row: VolumeGroup) -> bool:
-    return row.is_gone or not can_start_groups(view, row.owner) or bool(lack_on_owner(view, row))
+    return (
+        row.is_gone or not can_start_groups(view, row.primary) or bool(lack_on_primary(view, row))
+    )
 
 
 def _takes_group(view: View, row: VolumeGroup, node: Node) -> bool:
@@ -365,10 +369,13 @@ def _why_kept_off(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     group moves on from there once another node can start the tasks. A streamed group stays, since
     its synchronous copy has the last writes already.
     """
-    owner = view.nodes[row.owner]
-    if not row.policy.streams and (owner.is_shutting_down or owner.suffers(AilmentKind.STOPPING)):
+    primary = view.nodes[row.primary]
+    if not row.policy.streams and (
+        primary.is_shutting_down or primary.suffers(AilmentKind.STOPPING)
+    ):
         return ""
-    is_rescue = not row.policy.streams and gives_no_snapshot(owner, row)  # no new copy can be made
+    # no new copy can be made
+    is_rescue = not row.policy.streams and gives_no_snapshot(primary, row)
     return lack_of_room(view, row, node_id) or (
         "" if is_rescue else why_cannot_start(view, row, node_id)
     )
@@ -376,8 +383,8 @@ def _why_kept_off(view: View, row: VolumeGroup, node_id: NodeId) -> str:
 
 def _stream_stays(state: PassState, row: VolumeGroup, cause: str) -> bool:
     """Return whether a move would now cost a streamed group its archive or synchronous copy."""
-    owner = state.view.nodes[row.owner]
-    if owner.is_shutting_down or owner.suffers(AilmentKind.STOPPING):
+    primary = state.view.nodes[row.primary]
+    if primary.is_shutting_down or primary.suffers(AilmentKind.STOPPING):
         return not users_of(state.view, row)  # without a server, no copy becomes synchronous again
     if not cause and state.now_ms < (until_ms := archived_by_ms(state.view, row)):
         state.wake(until_ms)
@@ -391,25 +398,29 @@ def _dropped_out(view: View, target: NodeId) -> str:
 
 def _cannot_hand_over(view: View, row: VolumeGroup) -> bool:
     """Return whether the primary can neither run the tasks nor bring a copy up to date."""
-    owner = view.nodes[row.owner]
-    if gives_no_snapshot(owner, row):
+    primary = view.nodes[row.primary]
+    if gives_no_snapshot(primary, row):
         return True
     is_copied = row.is_ready and any(one.state is CopyState.WHOLE for one in row.standbys)
-    is_full = owner.suffers(AilmentKind.POOL) or owner.suffers(AilmentKind.DISK)
-    return not is_copied and (is_full or not can_start_groups(view, row.owner))
+    is_full = primary.suffers(AilmentKind.POOL) or primary.suffers(AilmentKind.DISK)
+    return not is_copied and (is_full or not can_start_groups(view, row.primary))
 
 
 def target_of(view: View, row: VolumeGroup) -> NodeId | None:
     """Return the standby to which the volume group can move now. Jobs and restores finish first."""
-    users = tasks_using(view, row.owner, row.volumes) if can_start_groups(view, row.owner) else ()
+    users = (
+        tasks_using(view, row.primary, row.volumes) if can_start_groups(view, row.primary) else ()
+    )
     has_job = any(task.service_id in view.runs for task in users)
     if not row.is_ready or has_job or is_being_restored(view, row):
         return None
-    is_able, owner = can_own(view, row), view.nodes[row.owner]
+    is_able, primary = can_own(view, row), view.nodes[row.primary]
     if stays_in_shutdown(view, row):
         return None
     # A copy that is behind may still catch up once the tasks have stopped.
-    is_last_chance = owner.is_shutting_down or (owner.suffers(AilmentKind.LINK) and not row.failure)
+    is_last_chance = primary.is_shutting_down or (
+        primary.suffers(AilmentKind.LINK) and not row.failure
+    )
     is_last_chance &= not row.policy.streams
     states = (CopyState.WHOLE, CopyState.BEHIND) if is_last_chance else (CopyState.WHOLE,)
     copies = (one for state in states for one in row.standbys if one.state is state)
@@ -419,8 +430,8 @@ def target_of(view: View, row: VolumeGroup) -> NodeId | None:
     able.sort(key=lambda one: bool(why_cannot_start(view, row, one)))
     if row.moves_to in able:
         return row.moves_to if _is_ready_to_follow(view, row, row.moves_to) else None
-    takes_any = row.moves_to is None or owner.is_sick_for_groups or owner.is_shutting_down
-    takes_any |= row.policy.streams and bool(lack_on_owner(view, row))  # no copy can catch up
+    takes_any = row.moves_to is None or primary.is_sick_for_groups or primary.is_shutting_down
+    takes_any |= row.policy.streams and bool(lack_on_primary(view, row))  # no copy can catch up
     return able[0] if able and takes_any else None
 
 
@@ -436,16 +447,16 @@ def _seized_after_ms(view: View, row: VolumeGroup, takeover: Takeover, grace_ms:
 
     If that seems hopeless, the wait ends before the copy has grown too old to take over.
     """
-    owner, target = view.nodes[row.owner], row.standby(takeover.target)
+    primary, target = view.nodes[row.primary], row.standby(takeover.target)
     if target is None or target.offer is not None:
         return grace_ms + STALL_MS
-    if gives_no_snapshot(owner, row) and not takeover.snapshot:
+    if gives_no_snapshot(primary, row) and not takeover.snapshot:
         return 0
-    if owner.suffers(AilmentKind.LINK):
+    if primary.suffers(AilmentKind.LINK):
         return grace_ms + (STALL_MS if takeover.snapshot else LOSSY_MS)
     is_sending = bool(takeover.snapshot) and not target.obstacle
     allowed_ms = grace_ms + (STALL_MS if is_sending else SICK_MS)
-    is_damaged = owner.suffers(AilmentKind.POOL) and not owner.description.low_volume_pool
+    is_damaged = primary.suffers(AilmentKind.POOL) and not primary.description.low_volume_pool
     if (is_damaged or target.obstacle) and target.state is CopyState.BEHIND:
         old_at_ms = target.since_ms + round(1_000 * row.policy.max_loss_s / 4)
         return min(allowed_ms, old_at_ms - takeover.began_ms)
@@ -484,7 +495,7 @@ def _hand_over(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:
         state.do(CancelTakeover(id=row.id, takeover=takeover.number, message=message))
         return
     state.wake(takeover.began_ms + allowed_ms)
-    if tasks := tasks_beside(view, row.owner, row.volumes, with_anchors=target != row.owner):
+    if tasks := tasks_beside(view, row.primary, row.volumes, with_anchors=target != row.primary):
         (stop_tasks if may_seize else stop_in_order)(state, tasks)
     elif not is_move or (standby is not None and standby.offer is not None):
         state.do(_switch(state.view, row, takeover, target))

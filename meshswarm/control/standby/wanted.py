@@ -172,7 +172,7 @@ def is_being_joined(view: View, row: VolumeGroup) -> bool:
     firsts = (
         volume_groups_with(view, one)[0] for one in groups if not one.names.isdisjoint(row.volumes)
     )
-    return any(first.id != row.id and first.owner == row.owner for first in firsts)
+    return any(first.id != row.id and first.primary == row.primary for first in firsts)
 
 
 def volumes_in(spec: ServiceSpec, slot: int) -> list[str]:

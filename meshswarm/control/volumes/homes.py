@@ -151,7 +151,7 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
                 found[unnamed] = here
     volume_groups = groups_by_volume(view)
     found |= {
-        name: frozenset((volume_groups[name].owner,))
+        name: frozenset((volume_groups[name].primary,))
         for name in volumes.keys() - found
         if name in volume_groups
     }
@@ -193,7 +193,7 @@ def _with_transfer(view: View, home: Home) -> Home:
     """Let the slot wait if one of its volumes is being moved, restored or backed up."""
     for name, nodes in home.places:
         volume_group = groups_by_volume(view).get(name)
-        if volume_group is not None and volume_group.owner in nodes:
+        if volume_group is not None and volume_group.primary in nodes:
             waits_for = JOINING if is_being_joined(view, volume_group) else home.transfer
             waits_for = (
                 f"the takeover of {volume_group.title}" if volume_group.takeover else waits_for
@@ -353,7 +353,7 @@ def _in_volume_groups_of_node(view: View, task: Task) -> tuple[str, ...]:
     return tuple(
         one
         for one in sorted(names)
-        if one in volume_groups and volume_groups[one].owner == task.node_id
+        if one in volume_groups and volume_groups[one].primary == task.node_id
     )
 
 

@@ -6,7 +6,7 @@ from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
 from meshswarm.store.commands import Simple
 from meshswarm.store.lookups.volume_transfers import mounted_on, name_of, title_of, unfinished
-from meshswarm.store.topics.standby import SwitchOwner
+from meshswarm.store.topics.standby import SwitchPrimary
 from meshswarm.store.topics.volume_transfers import AdvanceTransfer
 from meshswarm.store.view import View
 
@@ -40,7 +40,7 @@ def decides_place_of_data(command: Simple) -> bool:
     It still carries out the rest of the batch, which would then start tasks without their data.
     """
     gives_up_transfer = isinstance(command, AdvanceTransfer) and bool(command.failure)
-    return gives_up_transfer or isinstance(command, SwitchOwner)
+    return gives_up_transfer or isinstance(command, SwitchPrimary)
 
 
 def tell_transfers(view: View, service: Service, slots: list[int]) -> list[str]:

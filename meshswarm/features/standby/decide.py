@@ -91,12 +91,12 @@ def unmeasured(row: VolumeGroup, me: NodeId) -> list[int]:
 def needs_takeover(row: VolumeGroup, me: NodeId) -> bool:
     """Return whether this node has lost data that a service needs, and that a standby has."""
     is_copied = any(one.state is not CopyState.COPYING for one in row.standbys)
-    return row.owner == me and row.is_gone and bool(row.services) and is_copied
+    return row.primary == me and row.is_gone and bool(row.services) and is_copied
 
 
 def without_standby(rows: Mapping[str, VolumeGroup], me: NodeId) -> set[str]:
     """Return the ids of this node's volume groups that no other node could take over."""
-    return {key for key, row in rows.items() if row.owner == me and not row.standbys}
+    return {key for key, row in rows.items() if row.primary == me and not row.standbys}
 
 
 def with_first_standby(
@@ -104,4 +104,4 @@ def with_first_standby(
 ) -> set[str]:
     """Return the ids of this node's volume groups that have standbys, but none saved yet."""
     known = {key for key, row in saved.items() if row.standbys}
-    return {key for key, row in rows.items() if row.owner == me and row.standbys} - known
+    return {key for key, row in rows.items() if row.primary == me and row.standbys} - known

@@ -124,8 +124,8 @@ def _is_taken_over(view: View, data: tuple[str, ...], node_id: NodeId) -> bool:
     """Return whether a standby takes the data over without anybody's word."""
     row = group_among(view, data, (node_id,))
     if row is not None and row.takeover is not None:
-        is_lost_owner = row.takeover.target is None and not row.is_seized
-        waits = is_lost_owner and wait_of(view, row, row.takeover) not in (Wait.OFFER, None)
+        is_lost_primary = row.takeover.target is None and not row.is_seized
+        waits = is_lost_primary and wait_of(view, row, row.takeover) not in (Wait.OFFER, None)
         return not waits or standby.is_deputised(view, row)
     return row is not None and not prospect_of(view, row).command
 

@@ -3,7 +3,7 @@
 from meshswarm.control.standby.candidates import takers_of
 from meshswarm.control.standby.leaving import is_failing
 from meshswarm.control.standby.prospects import prospect_of, without_room
-from meshswarm.control.standby.room import lack_on_owner
+from meshswarm.control.standby.room import lack_on_primary
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import listed, size, span
 from meshswarm.model.node import NodeState
@@ -23,8 +23,8 @@ TABLES = (
 
 def is_deputised(view: View, row: VolumeGroup) -> bool:
     """Return whether the primary's node stays stopped, while its standbys still hear its deputy."""
-    owner, takers = view.nodes.get(row.owner), takers_of(view, row)
-    if owner is None or not owner.restart_ms or owner.is_shutting_down or not takers:
+    primary, takers = view.nodes.get(row.primary), takers_of(view, row)
+    if primary is None or not primary.restart_ms or primary.is_shutting_down or not takers:
         return False
     if row.stream.sync is not None or row.may_have_other_writer:
         return False
@@ -36,7 +36,7 @@ def if_silent(view: View, row: VolumeGroup) -> str:
     """Return the future of a task whose volume group is on a silent node."""
     if is_deputised(view, row):
         return "it keeps running while its node is stopped"
-    if is_lost(view, row.owner) or without_room(view, row):
+    if is_lost(view, row.primary) or without_room(view, row):
         return str(prospect_of(view, row))
     if row.policy.streams and not has_sync(view, row):
         return f"it waits for that node, because no copy of {row.title} that is up is synchronous"
@@ -59,9 +59,9 @@ def _awaits_database(view: View, row: VolumeGroup) -> bool:
     """Return whether no copy can be made, because PostgreSQL does not fit or fails to start."""
     if not row.policy.streams:
         return False
-    states = (one.status.state for one in tasks_using(view, row.owner, row.names))
+    states = (one.status.state for one in tasks_using(view, row.primary, row.names))
     is_down = TaskState.RUNNING not in states
-    return bool(lack_on_owner(view, row)) or (is_down and is_failing(view, row))
+    return bool(lack_on_primary(view, row)) or (is_down and is_failing(view, row))
 
 
 def copy_state(view: View, row: VolumeGroup, one: Standby) -> str:
@@ -97,7 +97,7 @@ def _line(view: View, row: VolumeGroup, one: Standby, status: CopyStatus | None)
         more = f"lag {span(status.lag_ms)}"
     said = f"{name_of(view, one.node_id)} {row.state_in_words(one)}"
     said += "" if row.policy.streams and more.startswith("lag") else f", {more}"
-    owner = view.nodes.get(row.owner)
-    if owner and owner.state is NodeState.SUSPECT and row.stream.sync and not row.services:
-        said += f" when {owner.name} was last heard"
+    primary = view.nodes.get(row.primary)
+    if primary and primary.state is NodeState.SUSPECT and row.stream.sync and not row.services:
+        said += f" when {primary.name} was last heard"
     return ", ".join(filter(None, (said, one.obstacle, why_cannot_start(view, row, one.node_id))))

@@ -15,7 +15,7 @@ def divisions(view: View, unit: Wanted, wishes: Wishes) -> Iterator[tuple[str, s
         text = f"{who} must share a node, but {bare[0]} cannot follow a takeover"
         yield bare[0], f"{text}: give its service `standby: true`", True
     for row in rows[1:]:
-        where, is_apart = name_of(view, rows[0].owner), row.owner != rows[0].owner
+        where, is_apart = name_of(view, rows[0].primary), row.primary != rows[0].primary
         text = f"{row.title} follows {rows[0].title}{f' to {where}' * is_apart}, since {who} must"
         if unit.policy.streams:
             why = "PostgreSQL is copied separately"

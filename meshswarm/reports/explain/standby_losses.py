@@ -134,7 +134,7 @@ def return_in_words(view: View, row: VolumeGroup, lost: Switch) -> str:
     """Return what a failback gives up, and whether the services work without it."""
     said = (
         f"{row.title} returns to the data that {name_of(view, lost.source)} had before "
-        f"{_time(lost.at_ms)}; any later writes are given up, and {name_of(view, row.owner)} "
+        f"{_time(lost.at_ms)}; any later writes are given up, and {name_of(view, row.primary)} "
         "retains them"
     )
     if working_since_ms(view, row, view.clock_ms) is None:

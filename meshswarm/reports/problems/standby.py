@@ -8,7 +8,7 @@ from attrs import evolve, frozen
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.control.standby.candidates import takers_of
 from meshswarm.control.standby.prospects import last_retained, prospect_of, without_room
-from meshswarm.control.standby.room import any_lack, lack_everywhere, lack_on_owner
+from meshswarm.control.standby.room import any_lack, lack_everywhere, lack_on_primary
 from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.control.standby.takeovers import Wait, best_offer, patience_ms, wait_of
 from meshswarm.control.standby.wanted import Wanted, slots_to_carry, wishes_in
@@ -133,28 +133,28 @@ def _of_unnamed(view: View, held: HeldVolumes) -> Iterator[GroupFinding]:
 
 
 def _of_volume_group(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
-    volume, owner = row.main_volume, name_of(view, row.owner)
+    volume, primary = row.main_volume, name_of(view, row.primary)
     yield from _of_history(view, row, now_ms)
     if back := losses.way_back(view, row):
         said, harm = f"{volume} can return to its former primary", "later writes are lost"
         remedies = (Remedy("failback", "fail back", harm, back.command, volume),)
         found = GroupFinding(Code.FAILBACK_OFFERED, volume, said, back.text, remedies=remedies)
-        yield after_old_data(found, view.nodes[row.owner]) if row.owner in view.nodes else found
+        yield after_old_data(found, view.nodes[row.primary]) if row.primary in view.nodes else found
     if row.takeover is not None:
         yield under_way(view, row, row.takeover)
-    elif not is_lost(view, row.owner):
-        yield from _of_sick_owner(view, row)
-        yield from _of_full_owner(view, row)
+    elif not is_lost(view, row.primary):
+        yield from _of_sick_primary(view, row)
+        yield from _of_full_primary(view, row)
     if row.obstacle:
-        said = f"{owner} cannot set up or copy {short_title(row)}"
-        yield GroupFinding(Code.VOLUME_BLOCKED, volume, said, row.obstacle, node=owner)
+        said = f"{primary} cannot set up or copy {short_title(row)}"
+        yield GroupFinding(Code.VOLUME_BLOCKED, volume, said, row.obstacle, node=primary)
     if row.failure and now_ms < row.failed_ms + losses.LOSS_TOLD_MS:
-        said = f"{volume} stays on {owner}, since its move failed"
+        said = f"{volume} stays on {primary}, since its move failed"
         failure = in_words(row.failure)
         yield GroupFinding(Code.VOLUME_STRANDED, volume, said, failure, since_ms=row.failed_ms)
-    if view.nodes.keys() == {row.owner}:
+    if view.nodes.keys() == {row.primary}:
         yield from _of_only_node(row)
-    elif not is_lost(view, row.owner):
+    elif not is_lost(view, row.primary):
         yield from _remarks(row) if row.policy.streams else ()
         yield from (evolve(x, node=x.node or _lost(view)) for x in _of_places(view, row, now_ms))
         yield from (_weak(row, one) for one in _weak_policy(row))
@@ -250,10 +250,10 @@ def _is_away_since(view: View, switch: Switch) -> bool:
     return switch.source in view.nodes and view.nodes[switch.source].since_ms <= switch.at_ms
 
 
-def _of_sick_owner(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
+def _of_sick_primary(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
     """Yield why the volume group has not left an unhealthy primary."""
-    owner, volume = view.nodes[row.owner], row.main_volume
-    if not owner.is_sick_for_groups or owner.suffers(AilmentKind.STOPPING):
+    primary, volume = view.nodes[row.primary], row.main_volume
+    if not primary.is_sick_for_groups or primary.suffers(AilmentKind.STOPPING):
         return
     why, remedies = "no node that could run it has a copy that is in sync", run(HELP)
     if crowded := without_room(view, row):
@@ -261,12 +261,12 @@ def _of_sick_owner(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
     elif takers := takers_in_words(view, row):
         why = f"the copy on {takers} can take over"
         harm = "nothing is lost" if row.stream.sync else "it may lack the last writes"
-        remedies = (Remedy("wait", f"repair {owner.name}"), _take_over(row, takers, harm))
-    said = f"{short_title(row)} is still on {owner.name}, which is unhealthy"
+        remedies = (Remedy("wait", f"repair {primary.name}"), _take_over(row, takers, harm))
+    said = f"{short_title(row)} is still on {primary.name}, which is unhealthy"
     found = GroupFinding(
-        Code.VOLUME_STRANDED, volume, said, why, remedies=remedies, node=owner.name
+        Code.VOLUME_STRANDED, volume, said, why, remedies=remedies, node=primary.name
     )
-    yield after_old_data(found, owner)
+    yield after_old_data(found, primary)
 
 
 def _take_over(row: VolumeGroup, takers: str, harm: str) -> Remedy:
@@ -275,10 +275,10 @@ def _take_over(row: VolumeGroup, takers: str, harm: str) -> Remedy:
     return Remedy("standby", step, harm, command, volume)
 
 
-def _of_full_owner(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
+def _of_full_primary(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
     """Yield what helps if the volume group's tasks wait for capacity on its own node."""
-    if lack := lack_on_owner(view, row):
-        where = owner = name_of(view, row.owner)
+    if lack := lack_on_primary(view, row):
+        where = primary = name_of(view, row.primary)
         if not row.policy.streams:
             where += " or on a standby"
         elif row.stream.sync and has_sync(view, row):
@@ -290,7 +290,7 @@ def _of_full_owner(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
             f"the tasks with {short_title(row)} cannot start",
             lack,
             more=(step,),
-            remedies=(Remedy("repair", step, command=f"meshswarm node ps {owner}"),),
+            remedies=(Remedy("repair", step, command=f"meshswarm node ps {primary}"),),
         )
 
 
@@ -310,10 +310,10 @@ def _weak_policy(row: VolumeGroup) -> Iterator[str]:
 def _weak_votes(view: View, row: VolumeGroup, title: str = "the data") -> Iterator[str]:
     cure = "use three managers, of which one may be a witness"
     managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
-    is_on_manager = any(one.id == row.owner for one in managers)
+    is_on_manager = any(one.id == row.primary for one in managers)
     if len(managers) < 3 and is_on_manager and row.standbys:
         yield (
-            f"no standby could take {title} over if {name_of(view, row.owner)} went down, "
+            f"no standby could take {title} over if {name_of(view, row.primary)} went down, "
             f"since the majority needs its vote; {cure}"
         )
     # Without a majority, the primary of a streamed group cannot stop waiting for its standby.
@@ -327,32 +327,32 @@ def _weak_votes(view: View, row: VolumeGroup, title: str = "the data") -> Iterat
 
 def under_way(view: View, row: VolumeGroup, takeover: Takeover) -> GroupFinding:
     """Return what the takeover waits for."""
-    volume, name, owner = row.main_volume, short_title(row), name_of(view, row.owner)
-    found = partial(GroupFinding, subject=volume, since_ms=takeover.began_ms, node=owner)
+    volume, name, primary = row.main_volume, short_title(row), name_of(view, row.primary)
+    found = partial(GroupFinding, subject=volume, since_ms=takeover.began_ms, node=primary)
     takers = takers_in_words(view, row)
     if takeover.target is not None:
         target = name_of(view, takeover.target)
         step = f"{target} has the last writes" if takeover.is_stopped else "its tasks have stopped"
-        does = "returns to a snapshot" if target == owner else f"moves from {owner} to {target}"
+        does = "returns to a snapshot" if target == primary else f"moves from {primary} to {target}"
         return found(Code.VOLUME_CHANGING, headline=f"{name} {does} once {step}")
     if row.is_seized:
-        said, lease = f"{owner} cuts off the tasks with {name}", seconds(row.policy.lease_s)
+        said, lease = f"{primary} cuts off the tasks with {name}", seconds(row.policy.lease_s)
         more = (f"{takers} takes over in {lease}",)
         return found(
             Code.TAKEOVER_RUNNING, headline=said, reason=in_words(takeover.cause), more=more
         )
     if is_deputised(view, row):
-        start = Remedy("wait", f"start the node on {owner}", command=START, node=owner)
+        start = Remedy("wait", f"start the node on {primary}", command=START, node=primary)
         return found(
             Code.STANDBY_BEHIND,
             headline=f"nothing of {name} is copied while its tasks run on",
-            reason=f"the node on {owner} is stopped",
+            reason=f"the node on {primary} is stopped",
             remedies=(start, _take_over(row, takers, "it loses the writes since the stop")),
         )
-    said, wait = f"{name} is on {owner}, which is down", wait_of(view, row, takeover)
+    said, wait = f"{name} is on {primary}, which is down", wait_of(view, row, takeover)
     if wait not in (Wait.OFFER, None):
         why, remedy = _awaiting_person(view, row, wait)
-        remedies = (Remedy("wait", f"bring {owner} back"), *remedy)
+        remedies = (Remedy("wait", f"bring {primary} back"), *remedy)
         problem = found(Code.TAKEOVER_WAITS, headline=said, reason=why, remedies=remedies)
         return evolve(problem, occurrence=f"{takeover.began_ms} {wait.name}")
     silence = span(round(patience_ms(view, row, LivenessPolicy()), -3))
@@ -456,12 +456,12 @@ def _of_stream(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFindi
         yield from found
         return
     why = [one.text for one in found]
-    if not tasks_using(view, row.owner, row.names):
+    if not tasks_using(view, row.primary, row.names):
         why = ["a copy becomes synchronous only while PostgreSQL runs"]
     yield GroupFinding(
         Code.STANDBY_MISSING,
         volume,
-        f"only the disk of {name_of(view, row.owner)} has the newest commits of {volume}",
+        f"only the disk of {name_of(view, row.primary)} has the newest commits of {volume}",
         more=tuple(why),
         severity=WARNING if row.services else NOTE,
         since_ms=stream.alone_ms,

@@ -60,7 +60,7 @@ def volume_group_of(view: View, task: Task) -> VolumeGroup | None:
     for mount in view.spec_of(task).task.mounts:
         if mount.kind is MountKind.VOLUME and mount.source:
             row = groups.get(partly_filled(mount.source, values))
-            if row is not None and row.owner == task.node_id:
+            if row is not None and row.primary == task.node_id:
                 return row
     return None
 
@@ -70,7 +70,7 @@ def group_among(
 ) -> VolumeGroup | None:
     """Return the first group that has one of these volumes on one of these nodes, if any."""
     rows = filter(None, map(groups_by_volume(view).get, volumes))
-    return next((row for row in rows if row.owner in nodes), None)
+    return next((row for row in rows if row.primary in nodes), None)
 
 
 def is_switching(row: VolumeGroup) -> bool:
@@ -105,7 +105,7 @@ def undone_by(view: View, row: VolumeGroup, offer: Offer) -> str:
     is_restored_since = any(
         transfer.kind is TransferKind.RESTORE
         and transfer.phase in (TransferPhase.CLEANING, TransferPhase.DONE)
-        and transfer.target == row.owner
+        and transfer.target == row.primary
         and transfer.advanced_at_ms >= earliest_ms
         and not row.volumes.isdisjoint(transfer.names)
         for transfer in view.volume_transfers.values()
@@ -139,9 +139,9 @@ def is_candidate(view: View, row: VolumeGroup, node_id: NodeId) -> bool:
     return has_failed or row.standby(node_id) is not None
 
 
-def gives_no_snapshot(owner: Node, row: VolumeGroup) -> bool:
+def gives_no_snapshot(primary: Node, row: VolumeGroup) -> bool:
     """Return whether the primary is unable to take the last snapshot of a planned takeover."""
-    return row.is_gone or owner.suffers(AilmentKind.BROKEN_POOL)
+    return row.is_gone or primary.suffers(AilmentKind.BROKEN_POOL)
 
 
 def drain_by_ms(view: View, node: Node, service: str) -> int:
@@ -150,7 +150,7 @@ def drain_by_ms(view: View, node: Node, service: str) -> int:
     A group that came during the drain had no other copy to go to. It runs until it can move on.
     """
     for row in view.volume_sets.values() if node.drain_by_ms else ():
-        is_here = row.owner == node.id and service in row.services
+        is_here = row.primary == node.id and service in row.services
         if is_here and any(one.drain_by_ms == node.drain_by_ms for one in row.history):
             return 0
     return node.drain_by_ms
@@ -212,7 +212,7 @@ def specs_standing_by(view: View, node_id: NodeId) -> list[TaskSpec]:
 
 def peers_of(view: View, row: VolumeGroup) -> tuple[GroupPeer, ...]:
     """Return the volume group's primary and standbys, as far as they are in the overlay."""
-    found = (_peer(view, one) for one in (row.owner, *(one.node_id for one in row.standbys)))
+    found = (_peer(view, one) for one in (row.primary, *(one.node_id for one in row.standbys)))
     return tuple(filter(None, found))
 
 

@@ -55,8 +55,8 @@ def prospect_of_data(view: View, row: VolumeGroup) -> Prospect:
 
     Only the controllers can judge that capacity; see `control.standby.prospects`.
     """
-    if is_lost(view, row.owner):
-        return _without_owner(view, row)
+    if is_lost(view, row.primary):
+        return _without_primary(view, row)
     nodes = [view.nodes[one.node_id] for one in row.standbys if not is_lost(view, one.node_id)]
     active = [node.id for node in nodes if node.availability is Availability.ACTIVE]
     if not nodes:
@@ -79,7 +79,7 @@ def prospect_of_data(view: View, row: VolumeGroup) -> Prospect:
     return Prospect(f"the standby on {_names(view, active)} takes over{when}")
 
 
-def _without_owner(view: View, row: VolumeGroup) -> Prospect:
+def _without_primary(view: View, row: VolumeGroup) -> Prospect:
     whole, volume = whole_copies(view, row), row.main_volume
     offers = [one.offer.lacks_ms for one in row.standbys if one.offer is not None]
     if not whole:
@@ -124,7 +124,7 @@ def failed_checks(view: View, row: VolumeGroup) -> list[str]:
     copies = [one.node_id for one in row.standbys if one.state is not CopyState.COPYING]
     if sum(not why_cannot_start(view, row, one) for one in copies) >= row.policy.copies:
         return []
-    others = [one for one in row.start_obstacles if one != row.owner]
+    others = [one for one in row.start_obstacles if one != row.primary]
     others.sort(key=lambda one: (row.standby(one) is None, name_of(view, one)))
     causes = filter(None, (why_cannot_start(view, row, one) for one in others))
     return list(islice(causes, MOST_CAUSES))
@@ -132,13 +132,13 @@ def failed_checks(view: View, row: VolumeGroup) -> list[str]:
 
 def doubt_of_fence(view: View, row: VolumeGroup) -> str:
     """Return what a person must do before a takeover, if a writer may not be fenced; else ""."""
-    owner = view.nodes.get(row.owner)
-    name = name_of(view, row.owner)
+    primary = view.nodes.get(row.primary)
+    name = name_of(view, row.primary)
     if row.takeover and row.takeover.is_accepted:
         return ""
-    if owner is not None and owner.is_left_out:
+    if primary is not None and primary.is_left_out:
         return f"{name} may still serve, since it missed `cluster recover`: switch that host off"
-    if row.may_have_other_writer or not (is_lost(view, row.owner) or members_of(view, row)):
+    if row.may_have_other_writer or not (is_lost(view, row.primary) or members_of(view, row)):
         return (
             f"Docker Compose may be using the data on {name}, since its service was removed: "
             "rule that out"
@@ -154,11 +154,11 @@ def groups_keeping(
     """Yield a sentence for each group that would lose its data if the node left the cluster now."""
     name = name_of(view, node_id)
     for row in (row for row in sorted_groups(view) if row.names):
-        if row.owner == node_id:
+        if row.primary == node_id:
             way = prospect_of(view, row)
             yield evolve(way, text=f"{name} has {row.title}, and {way.text}")
-        elif is_lost(view, row.owner) and whole_copies(view, row) == [node_id]:
-            text = f"{name} has the last copy of {row.title}, since {name_of(view, row.owner)} is"
+        elif is_lost(view, row.primary) and whole_copies(view, row) == [node_id]:
+            text = f"{name} has the last copy of {row.title}, since {name_of(view, row.primary)} is"
             if is_lost(view, node_id):
                 yield Prospect(f"{text} down", f"{_forget(view, row)} --force", "to give it up")
             else:
@@ -172,12 +172,12 @@ def groups_keeping(
 def check_restore(view: View, volume: str, node_id: NodeId) -> None:
     """Raise `Conflict` if a backup that is restored on this node would miss the volume's group."""
     row = groups_by_volume(view).get(volume)
-    if row is not None and (row.owner != node_id or is_switching(row)):
+    if row is not None and (row.primary != node_id or is_switching(row)):
         said = f"{volume} has a standby, so it is restored only on its node, between takeovers"
-        if not is_lost(view, row.owner):
+        if not is_lost(view, row.primary):
             raise Conflict(said, hint="meshswarm volume ls")
         way = prospect_if_room(view, row)
-        details = [f"{name_of(view, row.owner)} is down, and {way.statement}"]
+        details = [f"{name_of(view, row.primary)} is down, and {way.statement}"]
         raise Conflict(said, details=details, hint=way.command or "try again then")
 
 
@@ -203,7 +203,7 @@ def whole_copies(view: View, row: VolumeGroup) -> list[NodeId]:
 
 def _forget(view: View, row: VolumeGroup) -> str:
     volumes = " ".join(sorted(row.volumes))
-    return f"meshswarm volume forget {volumes} --node {name_of(view, row.owner)}"
+    return f"meshswarm volume forget {volumes} --node {name_of(view, row.primary)}"
 
 
 def _names(view: View, node_ids: list[NodeId], last: str = " or ") -> str:

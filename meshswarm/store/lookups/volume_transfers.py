@@ -117,7 +117,7 @@ def specs_moving_to(view: View, node_id: NodeId) -> list[TaskSpec]:
 
 def is_being_restored(view: View, row: VolumeGroup) -> bool:
     """Return whether a backup is being put in place of a volume of the group."""
-    return any(transfer_using(view, row.owner, name) for name in row.names)
+    return any(transfer_using(view, row.primary, name) for name in row.names)
 
 
 def title_of(view: View, row: VolumeTransfer) -> str:

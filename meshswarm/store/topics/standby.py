@@ -147,8 +147,9 @@ class CancelTakeover:
     message: str = ""
 
 
+@stored_as("SwitchOwner")
 @frozen(kw_only=True)
-class SwitchOwner:
+class SwitchPrimary:
     """End a takeover: the node owns the volume group in a new epoch."""
 
     id: str
@@ -172,8 +173,9 @@ class CloseWayBack:
 # --- agents -------------------------------------------------------------------------------------
 
 
+@stored_as("ReportOwner")
 @frozen(kw_only=True)
-class ReportOwner:
+class ReportPrimary:
     """Report that the primary has done the work of a revision, or why it cannot."""
 
     id: str
@@ -286,7 +288,7 @@ UserGroupCommand = (
     | ReturnVolumeGroup
 )
 GroupReport = (
-    ReportOwner
+    ReportPrimary
     | ReportStandby
     | ReportStartCheck
     | ReportDropped
@@ -306,6 +308,6 @@ VolumeGroupCommand = (
     | BeginTakeover
     | NoteStopped
     | CancelTakeover
-    | SwitchOwner
+    | SwitchPrimary
     | CloseWayBack
 )

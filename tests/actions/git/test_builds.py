@@ -161,9 +161,9 @@ async def test_a_build_prefers_a_node_without_data_and_then_one_with_a_copy(
     cluster, busy, free, held
 ):
     volume = HeldVolumes(service="db", slot="1", node_id=f"id{busy}", names=("data",))
-    owner, standby = (busy, free) if held == "primary" else ("c", busy)
+    primary, standby = (busy, free) if held == "primary" else ("c", busy)
     standbys = (Standby(node_id=f"id{standby}"),)
-    group = VolumeGroup(id="g", names=("data",), owner=f"id{owner}", standbys=standbys)
+    group = VolumeGroup(id="g", names=("data",), primary=f"id{primary}", standbys=standbys)
     if held == "volume":
         cluster.view = evolve(cluster.view, held_volumes=Map({volume.key: volume}))
     else:

@@ -25,7 +25,7 @@ from meshswarm.model.task import DesiredState, TaskState, TaskStatus
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Batch, ReportTasks, TaskReport
 from meshswarm.store.lookups.standby import volume_group_of
-from meshswarm.store.topics.standby import ReportDropped, ReportOwner, ReportStandby
+from meshswarm.store.topics.standby import ReportDropped, ReportPrimary, ReportStandby
 from meshswarm.store.view import Table, View
 from tests.support.fake_cluster import SINCE_MS, FakeClient, cluster_of
 
@@ -82,8 +82,8 @@ class Cluster(FakeClient):
         return row
 
     @property
-    def owner(self):
-        return self.view.nodes[self.group.owner].name
+    def primary(self):
+        return self.view.nodes[self.group.primary].name
 
     # --- the client ---------------------------------------------------------------------------
 
@@ -149,7 +149,7 @@ class Cluster(FakeClient):
         newest = snapshot_name(row.revision, 1, SINCE_MS)
         facts = {"id": row.id, "revision": row.revision, "takeover": number, "snapshot": newest}
         kept = tuple(one.name for one in row.kept if one.is_taken or self.takes_snapshots)
-        yield ReportOwner(node_id=row.owner, kept=kept, **facts)
+        yield ReportPrimary(node_id=row.primary, kept=kept, **facts)
         copy = {"state": self.copy_state, "age_ms": self.age_ms, "silent_ms": 60_000}
         if self.copy_state is CopyState.COPYING:
             facts["snapshot"] = ""

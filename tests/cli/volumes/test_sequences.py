@@ -245,7 +245,7 @@ def test_up_is_refused_while_compose_may_use_the_data_that_a_standby_has_copied(
     assert UNAVAILABLE == guarded.deploy("up -d", db=DB)
     assert "then let the standby take over: meshswarm volume takeover t_data" in guarded.err
     assert 0 == guarded.run("volume takeover t_data --yes"), guarded.err
-    assert (0, "n2") == (guarded.deploy("up -d", db=DB), guarded.owner)
+    assert (0, "n2") == (guarded.deploy("up -d", db=DB), guarded.primary)
 
 
 @pytest.mark.parametrize("command", ["plan", "up -d"])

@@ -18,10 +18,10 @@ from tests.cli.volumes.standby_cluster import DB
 CONFLICT = 6
 
 
-def lose_owner_beyond_max_loss(cluster):
+def lose_primary_beyond_max_loss(cluster):
     cluster.age_ms, cluster.down = 600_000, {"n1"}
     cluster.settle()
-    assert "n1" == cluster.owner
+    assert "n1" == cluster.primary
 
 
 def test_the_list_has_the_lag_of_each_copy_and_does_not_wait_for_a_node(guarded, monkeypatch):
@@ -41,7 +41,7 @@ def test_data_in_the_pool_is_not_missing_when_the_engine_lacks_its_volume(guarde
 
 
 def test_the_list_says_that_a_takeover_waits_for_the_user(guarded):
-    lose_owner_beyond_max_loss(guarded)
+    lose_primary_beyond_max_loss(guarded)
     assert 0 == guarded.run("volume ls")
     assert "takeover waits" in guarded.out
     assert "meshswarm volume takeover t_data" in guarded.out
@@ -63,7 +63,7 @@ def test_a_volume_group_of_several_volumes_is_singular_in_sentences(cluster):
 def test_a_volume_group_moves_to_its_standby_or_to_another_node(guarded, target):
     effects = guarded.rows(f"volume move t_data --to {target}")
     assert [{"name": "t_data", "effect": "moved"}] == effects
-    assert target == guarded.owner
+    assert target == guarded.primary
     assert [f"id{target}"] == [one.node_id for one in guarded.view.tasks.values() if one.is_live]
     assert "unchanged" == guarded.rows(f"volume move t_data --to {target}")[0]["effect"]
 
@@ -76,7 +76,7 @@ def test_a_move_can_be_refused_cancelled_or_fail(guarded):
     assert [("t_data", "n2")] == [(one["name"], one["to"]) for one in guarded.rows("volume moves")]
     assert "cancelled" == guarded.rows("volume move t_data --cancel")[0]["effect"]
     guarded.settle()
-    assert "n1" == guarded.owner
+    assert "n1" == guarded.primary
     guarded.down = {"n2"}
     assert 1 == guarded.run("volume move t_data --to n2")
     assert "t_data stays as it is on n1: n2 went down" in guarded.err
@@ -85,21 +85,21 @@ def test_a_move_can_be_refused_cancelled_or_fail(guarded):
 def test_a_takeover_says_what_is_lost_and_asks(guarded, monkeypatch):
     assert CONFLICT == guarded.run("volume takeover t_data --yes")
     assert "volume move t_data --to NODE" in guarded.err
-    lose_owner_beyond_max_loss(guarded)
+    lose_primary_beyond_max_loss(guarded)
     assert 0 != guarded.run("volume takeover t_data")
     assert "the copy of t_data on n2 may lack at most 9 min" in guarded.err
-    for answer, code, owner in (("n\n", 1, "n1"), ("y\n", 0, "n2")):
+    for answer, code, primary in (("n\n", 1, "n1"), ("y\n", 0, "n2")):
         terminal = io.StringIO(answer)
         terminal.isatty = lambda: True
         monkeypatch.setattr("sys.stdin", terminal)
-        assert (code, owner) == (guarded.run("volume takeover t_data"), guarded.owner)
+        assert (code, primary) == (guarded.run("volume takeover t_data"), guarded.primary)
 
 
 def test_the_dashboard_lets_the_standby_take_over(guarded):
-    lose_owner_beyond_max_loss(guarded)
+    lose_primary_beyond_max_loss(guarded)
     asyncio.run(take_over(guarded, "t_data"))
     guarded.settle()
-    assert "n2" == guarded.owner
+    assert "n2" == guarded.primary
 
 
 def test_snapshots_are_created_restored_and_removed(guarded):
@@ -165,7 +165,7 @@ def test_rm_says_that_the_copies_go_too(guarded):
 
 
 def test_forget_gives_a_whole_copy_up_only_with_force(guarded):
-    lose_owner_beyond_max_loss(guarded)
+    lose_primary_beyond_max_loss(guarded)
     assert CONFLICT == guarded.run("volume forget t_data --node n1")
     assert 0 == guarded.run("volume forget t_data --node n1 --force")
     assert "this deletes the copy on n2" in guarded.err
@@ -175,7 +175,7 @@ def test_forget_gives_a_whole_copy_up_only_with_force(guarded):
 def test_a_drain_waits_for_the_volume_group_even_without_its_stack(guarded, is_removed):
     assert not is_removed or 0 == guarded.run("stack rm t")
     assert 0 == guarded.run("node drain n1"), guarded.err
-    assert "n2" == guarded.owner
+    assert "n2" == guarded.primary
     assert "volume move" not in guarded.err
 
 
@@ -188,7 +188,7 @@ def test_a_drain_ends_if_no_standby_can_take_over(guarded):
 def test_a_node_with_a_volume_group_or_its_last_copy_is_not_removed(guarded):
     assert 0 == guarded.run("stack rm t")
     assert "standby copy" in kept_nodes.why_node_stays(guarded.view, "idn2")
-    lose_owner_beyond_max_loss(guarded)
+    lose_primary_beyond_max_loss(guarded)
     assert CONFLICT == guarded.run("node rm n1")
     assert "meshswarm volume takeover t_data" in guarded.err
     assert "n2 has the last copy of t_data" in why_node_stays(guarded.view, "idn2")[0]
@@ -201,7 +201,7 @@ def test_a_node_with_a_volume_group_or_its_last_copy_is_not_removed(guarded):
 
 
 def test_why_advises_forgetting_only_without_a_whole_copy(guarded):
-    lose_owner_beyond_max_loss(guarded)
+    lose_primary_beyond_max_loss(guarded)
     guarded.run("why t_db")
     assert "volume takeover t_data" in guarded.out
     assert "volume forget" not in guarded.out

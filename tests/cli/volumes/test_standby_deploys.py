@@ -114,7 +114,7 @@ NEAR = TWO.replace("{volumes:", "{placement: {affinity: [db]}, volumes:")
 @pytest.mark.parametrize("services", [{"two": TWO, "web": BOTH}, {"two": NEAR}])
 def test_one_deploy_joins_the_volume_groups_of_two_nodes_and_waits_for_that(cluster, services):
     assert 0 == cluster.deploy(db=DB, two=TWO)
-    assert 2 == len({row.owner for row in cluster.view.volume_sets.values()})
+    assert 2 == len({row.primary for row in cluster.view.volume_sets.values()})
     assert 0 == cluster.deploy(db=DB, **services), cluster.err
     assert re.search(r"t_\w+ joins t_\w+ on n\d: t_\w+ will be restarted once", cluster.err)
     assert "no node can take them over until their common copy is in sync" in cluster.err

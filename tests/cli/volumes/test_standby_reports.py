@@ -69,4 +69,4 @@ def test_commands_say_that_no_standby_could_start_the_service(guarded):
     assert "is back" not in guarded.out
     assert 0 != said("volume move t_data --to n2")
     assert 0 != said("node drain n1")
-    assert ("n1", 0, started) == (guarded.owner, guarded.group.takeovers, guarded.started)
+    assert ("n1", 0, started) == (guarded.primary, guarded.group.takeovers, guarded.started)

@@ -97,7 +97,7 @@ def test_a_preempted_database_claims_its_standby_until_the_copy_is_complete(kind
 
 
 @pytest.mark.parametrize("kind", ["replicated", "global"])
-def test_a_database_returns_to_its_owner_if_the_target_of_its_move_is_lost(kind):
+def test_a_database_returns_to_its_primary_if_the_target_of_its_move_is_lost(kind):
     world = _two_nodes([_database("db", 5)], [], StandbyWorld)
     world.deploy(rival(A, kind))
     world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))

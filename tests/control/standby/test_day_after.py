@@ -63,7 +63,7 @@ def just_taken_over():
     world.kill(A)
     world.wait(20_000)
     world.offer(B)
-    assert (B.id, 0) == (world.row.owner, world.row.last_switch.lost_ms)
+    assert (B.id, 0) == (world.row.primary, world.row.last_switch.lost_ms)
     return world
 
 

@@ -67,7 +67,7 @@ def offer_the_base(world, node):
 
 def assert_waits_for_consent(world, primary, standby, event):
     world.wait(600_000)
-    assert primary.id == world.row.owner
+    assert primary.id == world.row.primary
     lack, view = f"all writes since the last {event}", world.view
     outage = outage_of(view, view.find_service("db"))
     why = [str(outage), *((way.text, way.command) for way in ways_out(view, outage))]
@@ -75,7 +75,7 @@ def assert_waits_for_consent(world, primary, standby, event):
         assert (lack in str(said), TAKEOVER in str(said)) == (True, True), said
         assert "max_loss" not in str(said)
     world.do(AcceptLoss(id=world.row.id, takeover=world.row.takeovers))
-    assert standby.id == world.row.owner
+    assert standby.id == world.row.primary
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ def test_an_unhealthy_primary_keeps_its_group_rather_than_go_back():
     assert world.row.is_seized
     world.do(ReportFenced(id=world.row.id, node_id=primary.id, takeover=world.row.takeovers))
     offer_the_base(world, standby)
-    assert (primary.id, None) == (world.row.owner, world.row.takeover)
+    assert (primary.id, None) == (world.row.primary, world.row.takeover)
 
 
 def test_nothing_is_given_up_if_the_new_primary_never_began():
@@ -109,7 +109,7 @@ def test_nothing_is_given_up_if_the_new_primary_never_began():
     world.do(standby_report(world.row, standby.id, CopyState.BEHIND))
     lose(world, primary)
     offer_the_base(world, standby)
-    assert standby.id == world.row.owner
+    assert standby.id == world.row.primary
 
 
 def after_the_restore_of_a_backup(**changes):
@@ -149,4 +149,4 @@ def test_a_copy_from_before_the_restore_of_a_backup_waits_for_consent():
 def test_a_copy_that_undoes_no_restore_takes_over(age_ms, changes):
     world = after_the_restore_of_a_backup(**changes)
     world.offer(B, age_ms=age_ms)
-    assert B.id == world.row.owner
+    assert B.id == world.row.primary

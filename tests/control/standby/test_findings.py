@@ -26,8 +26,8 @@ from tests.support.standby_world import (
     A,
     B,
     StandbyWorld,
-    owner_report,
     pooled,
+    primary_report,
     standby_report,
     stateful,
 )
@@ -142,7 +142,7 @@ def test_a_takeover_whose_copy_is_down_too_waits():
     assert "the copy on b, which is down too" in alerts(world)["takeover_waits"]
 
 
-def test_an_owner_that_returns_cancels_the_takeover():
+def test_a_primary_that_returns_cancels_the_takeover():
     world = lost()
     before = world.view
     world.revive(A)
@@ -218,7 +218,7 @@ def test_volumes_that_cannot_form_a_volume_group_lack_their_standby():
 
 def test_an_obstacle_and_a_low_pool_are_alerts():
     world = pair()
-    world.do(owner_report(world.row, obstacle="data is gone"))
+    world.do(primary_report(world.row, obstacle="data is gone"))
     describe(world, B, volume_pool=PoolFacts(low_space="the volume pool has only 1 MiB free"))
     assert 2 == len(alert_changes(world.view, world.now_ms)[0].put)
     assert ["error", "warning"] == [level for level, _, _ in doctor(world)]

@@ -21,7 +21,7 @@ from tests.support.standby_world import (
     B,
     C,
     StandbyWorld,
-    owner_report,
+    primary_report,
     standby_report,
     stateful,
 )
@@ -60,7 +60,7 @@ class World(StandbyWorld):
             if takeover is None:
                 is_served = any(x.startswith(row.stream.service) for x in self.running())
                 if heir not in (None, row.stream.sync) and row.is_ready and is_served:
-                    facts = {"node_id": row.owner, "round": row.stream.round}
+                    facts = {"node_id": row.primary, "round": row.stream.round}
                     found += [ReportSync(id=row.id, sync=heir, **facts)] * bool(row.standby(heir))
             elif row.is_lost or takeover.snapshot:
                 offer = {"takeover": takeover.number, "snapshot": last, "age_ms": 0}
@@ -68,7 +68,7 @@ class World(StandbyWorld):
                 silent = (one.node_id for one in copies if one.offer is None)
                 found += [standby_report(row, one, **offer) for one in silent]
             elif takeover.kind is TakeoverKind.PLANNED and takeover.is_stopped:
-                found.append(owner_report(row, takeover=takeover.number, snapshot=last))
+                found.append(primary_report(row, takeover=takeover.number, snapshot=last))
         silent = {*self.slow, *self.dead_since}
         return [*super()._reports(), *(one for one in found if one.node_id not in silent)]
 
@@ -77,7 +77,7 @@ class World(StandbyWorld):
 
     def put(self, **nodes):
         for volume, node in nodes.items():
-            if self.of(volume).owner != node.id:
+            if self.of(volume).primary != node.id:
                 self.do(MoveVolumeGroup(id=self.of(volume).id, node_id=node.id))
                 self.wait(60_000)
         return self

@@ -115,7 +115,7 @@ def test_a_volume_group_changes_its_kind_without_a_standby():
 def test_new_services_start_on_the_node_that_can_keep_their_set(other):
     world = StandbyWorld(BARE, A)
     world.deploy(other, stateful("db", "data"))
-    assert ({"app.1": "a", "db.1": "a"}, A.id) == (world.running(), world.row.owner)
+    assert ({"app.1": "a", "db.1": "a"}, A.id) == (world.running(), world.row.primary)
 
 
 def test_a_service_whose_sidecar_has_the_standby_starts_there_too():

@@ -61,12 +61,12 @@ def _crowded(*full, specs=(), **needs):
     """Return a world in which `db` runs on a and has a copy on b, before these nodes fill up."""
     world = StandbyWorld()
     world.deploy(stateful("db", "data", **needs or {"reservations": HALF}), *specs)
-    assert (A.id, "b") == (world.row.owner, world.standbys())
+    assert (A.id, "b") == (world.row.primary, world.standbys())
     world.deploy(*map(_filler, reversed(full)))
     return world
 
 
-def _lose_owner(world):
+def _lose_primary(world):
     world.kill(A)
     world.wait(15_000)
     world.offer(B)
@@ -78,7 +78,7 @@ def _hand_over(world, target):
     world.offer(target)
 
 
-def _shut_owner_down(world):
+def _shut_primary_down(world):
     world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
     _hand_over(world, B)
 
@@ -113,7 +113,7 @@ def test_what_a_follower_reserves_counts():
 def test_tasks_that_would_make_way_do_not_count():
     world = _crowded(B, reservations=HALF, priority=1)
     assert ("b", []) == (world.standbys(), _found(world))
-    _lose_owner(world)
+    _lose_primary(world)
     assert {"db.1": "b"} == world.running()
 
 
@@ -154,10 +154,10 @@ def test_a_move_is_given_up_if_a_more_important_task_takes_its_target():
     assert "c has less than 4 GiB of memory unreserved" == world.row.failure
 
 
-def test_a_lost_owner_keeps_a_volume_group_that_its_standby_cannot_run():
+def test_a_lost_primary_keeps_a_volume_group_that_its_standby_cannot_run():
     world = _crowded(B, C)
-    _lose_owner(world)
-    assert A.id == world.row.owner
+    _lose_primary(world)
+    assert A.id == world.row.primary
     assert "db is down until you act" in said(world)
     assert LACKS in said(world)
     assert "then takes over, and loses at most 13 s of writes" in said(world)
@@ -169,18 +169,18 @@ def test_a_lost_owner_keeps_a_volume_group_that_its_standby_cannot_run():
 
 def test_a_waiting_takeover_goes_on_once_there_is_room():
     world = _crowded(B, C)
-    _lose_owner(world)
+    _lose_primary(world)
     world.deploy(_filler(B, replicas=0))
     assert "b" == world.running()["db.1"]
 
 
 async def test_a_user_may_take_a_volume_group_over_to_a_node_without_room_and_is_warned():
     world = _crowded(B, C)
-    _lose_owner(world)
+    _lose_primary(world)
     plan = await plan_takeover(AsyncMock(read=AsyncMock(return_value=world.view)), "data")
     assert f"{LACKS}, so the tasks wait for capacity" in plan.loss
     world.do(plan.command)
-    assert B.id == world.row.owner
+    assert B.id == world.row.primary
 
 
 def test_a_release_that_fits_nowhere_holds_no_drain_up():
@@ -199,13 +199,13 @@ def test_the_copy_leaves_a_full_node_during_such_a_release():
 
 def test_a_shutdown_during_such_a_release_starts_the_old_version():
     world = _in_a_release_that_fits_nowhere()
-    _shut_owner_down(world)
+    _shut_primary_down(world)
     assert "b" == world.running()["db.1"]
 
 
 @pytest.mark.parametrize("priority", [0, 1])
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_other_tasks_of_the_owner_do_not_take_the_room_on_the_standby(is_lost, priority):
+def test_other_tasks_of_the_primary_do_not_take_the_room_on_the_standby(is_lost, priority):
     world = StandbyWorld()
     world.deploy(_filler(C, replicas=0, priority=priority))
     world.deploy(stateful("db", "data", reservations=HALF))
@@ -216,7 +216,7 @@ def test_other_tasks_of_the_owner_do_not_take_the_room_on_the_standby(is_lost, p
     world.do(evolve(pauses[0], availability=Availability.ACTIVE))
     world.deploy(evolve(_filler(B), task=evolve(_filler(B).task, reservations=HALF)))
     if is_lost:
-        _lose_owner(world)
+        _lose_primary(world)
     else:
         world.do(DRAIN)
         world.take_last_snapshot()
@@ -226,7 +226,7 @@ def test_other_tasks_of_the_owner_do_not_take_the_room_on_the_standby(is_lost, p
 
 def test_a_release_without_a_node_is_not_called_healthy():
     world = _crowded(B, C)
-    _lose_owner(world)
+    _lose_primary(world)
     world.deploy(stateful("db", "data", reservations=Resources(memory_bytes=3 << 30)))
     world.do(AcceptLoss(id=world.row.id, takeover=world.row.takeovers))
     assert "a slot still waits for a node" in said(world)
@@ -234,8 +234,8 @@ def test_a_release_without_a_node_is_not_called_healthy():
 
 def test_a_shutdown_saves_the_last_writes_even_without_room():
     world = _crowded(B, C)
-    _shut_owner_down(world)
-    assert (B.id, 0) == (world.row.owner, world.row.last_switch.lost_ms)
+    _shut_primary_down(world)
+    assert (B.id, 0) == (world.row.primary, world.row.last_switch.lost_ms)
 
 
 def test_a_crash_on_a_drained_node_does_not_send_the_volume_group_to_a_full_one():
@@ -244,13 +244,13 @@ def test_a_crash_on_a_drained_node_does_not_send_the_volume_group_to_a_full_one(
     (crashing,) = world.view.tasks_of(world.view.find_service("db").id)
     world.report(crashing, TaskState.FAILED)
     world.wait(5_000)
-    assert (None, A.id) == (world.row.takeover, world.row.owner)
+    assert (None, A.id) == (world.row.takeover, world.row.primary)
 
 
 def test_a_lost_set_is_taken_over_if_only_a_service_beside_the_database_does_not_fit():
     worker = stateful("worker", "data", standby=None, reservations=HALF)
     world = _crowded(B, C, specs=[worker], reservations=Resources(memory_bytes=1 << 30))
-    _lose_owner(world)
+    _lose_primary(world)
     assert "b" == world.running()["db.1"]
     assert "service_down/worker" in {x.key for x in problems_in(world.view, world.now_ms)}
 
@@ -271,11 +271,11 @@ def test_of_two_volume_groups_only_as_many_leave_a_drained_node_as_fit_their_sta
     assert 1 == sum(row.takeover is not None for row in world.view.volume_sets.values())
 
 
-def test_the_old_version_takes_over_if_the_owner_is_lost_while_it_fetches_a_larger_one():
+def test_the_old_version_takes_over_if_the_primary_is_lost_while_it_fetches_a_larger_one():
     world = _crowded(B, C, reservations=Resources())
     world.kill(A)
     world.deploy(stateful("db", "data", reservations=HALF))
-    _lose_owner(world)
+    _lose_primary(world)
     assert "b" == world.running()["db.1"]
 
 
@@ -324,7 +324,7 @@ def test_a_rollback_with_data_needs_room_for_all_volume_groups_of_the_node():
 
 def test_a_volume_group_without_room_returns_to_its_node_after_a_reboot():
     world = _crowded(B, C)
-    _shut_owner_down(world)
+    _shut_primary_down(world)
     world.kill(A)
     world.wait(15_000)
     assert f"the tasks with data cannot start: {LACKS}" in said(world)
@@ -340,7 +340,7 @@ def test_the_newest_copy_goes_on_from_a_full_standby_to_one_with_room():
     world = StandbyWorld()
     world.deploy(stateful("db", "data", standby=TWO_COPIES, reservations=HALF))
     world.deploy(_filler(B))
-    _lose_owner(world)
+    _lose_primary(world)
     world.offer(C, number=6)
     _hand_over(world, C)
     assert "c" == world.running()["db.1"]
@@ -351,9 +351,9 @@ def test_a_stream_waits_for_room_beside_its_synchronous_copy():
     world = _crowded(standby=STREAMS, reservations=HALF)
     world.do(naming(world, B))
     world.deploy(_filler(B))
-    _lose_owner(world)
+    _lose_primary(world)
     world.offer(C)
-    assert A.id == world.row.owner
+    assert A.id == world.row.primary
     assert LACKS in said(world)
 
 
@@ -390,15 +390,15 @@ def test_of_two_lost_volume_groups_the_one_without_room_waits_for_its_node():
         offer = {"snapshot": f"{row.revision}-7-0", "age_ms": 15_000, "silent_ms": 15_000}
         world.propose(standby_report(row, B.id, takeover=1, **offer))
     world.work()
-    assert {A.id, B.id} == {row.owner for row in world.view.volume_sets.values()}
+    assert {A.id, B.id} == {row.primary for row in world.view.volume_sets.values()}
 
 
 def test_a_new_leader_goes_on_with_a_takeover_that_waits_for_room():
     world = _crowded(B, C)
-    _lose_owner(world)
+    _lose_primary(world)
     world.change_leader()
     world.wait(60_000)
-    assert A.id == world.row.owner
+    assert A.id == world.row.primary
     world.deploy(_filler(B, replicas=0))
     assert "b" == world.running()["db.1"]
 
@@ -434,8 +434,8 @@ def test_room_is_not_said_to_suffice_for_a_copy_that_is_too_old():
     assert "you must then confirm with `meshswarm volume takeover data`" in said(world)
 
 
-def test_the_refused_removal_of_an_owner_promises_no_takeover_without_room():
+def test_the_refused_removal_of_a_primary_promises_no_takeover_without_room():
     world = _crowded(B, C)
-    _lose_owner(world)
+    _lose_primary(world)
     (reason,) = groups_keeping(world.view, A.id)
     assert reason.text.endswith("takes over, provided that it has capacity for the tasks")

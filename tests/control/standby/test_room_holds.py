@@ -33,7 +33,7 @@ from tests.support.standby_world import (
     B,
     C,
     StandbyWorld,
-    owner_report,
+    primary_report,
     standby_report,
     stateful,
 )
@@ -63,13 +63,15 @@ class EagerWorld(StandbyWorld):
         whole = [one for one in row.standbys if one.state is not CopyState.COPYING]
         if takeover is None:
             is_due = stream.sync != stream.heir and row.standby(stream.heir) in whole
-            if is_due and self.names_copies and tasks_using(self.view, row.owner, row.names):
-                yield ReportSync(id=row.id, node_id=row.owner, round=stream.round, sync=stream.heir)
+            if is_due and self.names_copies and tasks_using(self.view, row.primary, row.names):
+                yield ReportSync(
+                    id=row.id, node_id=row.primary, round=stream.round, sync=stream.heir
+                )
         elif row.is_lost or takeover.snapshot:
             offer = {"takeover": takeover.number, "snapshot": snapshot, "age_ms": 0}
             yield from (standby_report(row, x.node_id, **offer) for x in whole if not x.offer)
         elif takeover.is_stopped:
-            yield owner_report(row, takeover=takeover.number, snapshot=snapshot)
+            yield primary_report(row, takeover=takeover.number, snapshot=snapshot)
 
 
 class RestlessWorld(EagerWorld):
@@ -188,7 +190,7 @@ def test_the_more_important_of_two_lost_databases_gets_the_room(first):
     databases = [_database(name, 4, priority=int(name == first)) for name in DATABASES]
     world = _two_nodes(databases, [_app(4, priority=1)])
     assert {f"{first}.1", "app.1"} == _on_b_without_a(world)
-    assert {A.id, B.id} == {row.owner for row in world.view.volume_sets.values()}
+    assert {A.id, B.id} == {row.primary for row in world.view.volume_sets.values()}
 
 
 def test_a_release_that_waits_for_a_port_does_not_hold_a_takeover_up():
@@ -238,13 +240,13 @@ def test_a_release_does_not_take_the_room_that_a_lesser_task_makes_for_another_d
 def test_a_paused_release_does_not_take_the_room_that_is_made_for_a_database(arriving, growing):
     world = EagerWorld(A, B)
     world.deploy(*(_database(name, 0) for name in DATABASES))
-    owner, other = (A, B) if world.running()[f"{arriving}.1"] == "a" else (B, A)
+    primary, other = (A, B) if world.running()[f"{arriving}.1"] == "a" else (B, A)
     world.deploy(_database(arriving, 3), _database(growing, 3))
     world.deploy(_app(2, constraints=_only_on(other)))
     world.deploy(_app(3, "spare", priority=-1, constraints=_only_on(other)))
     world.deploy(_database(growing, 4))
     world.wait(700_000)
-    world.do(UpdateNode(node_id=owner.id, availability=Availability.DRAIN))
+    world.do(UpdateNode(node_id=primary.id, availability=Availability.DRAIN))
     world.wait(60_000)
     assert dict.fromkeys(["one.1", "two.1", "app.1"], other.name) == world.running()
 
@@ -261,7 +263,7 @@ def test_a_waiting_replica_leaves_a_rebooted_host_to_the_database_that_had_to_go
 def test_a_volume_group_that_is_never_set_up_does_not_hold_back_the_release_of_one_that_was_there():
     world = _two_nodes([_database("one", 1)], [_database("two", 1)])
     world.deploy(_database("one", 1, replicas=0))
-    (row,) = (one for one in world.view.volume_sets.values() if one.owner == A.id)
+    (row,) = (one for one in world.view.volume_sets.values() if one.primary == A.id)
     world.propose(MoveVolumeGroup(id=row.id, node_id=B.id))
     while not just_arrived(world.view):
         for report in world._reports():
@@ -313,7 +315,7 @@ def test_a_crash_does_not_give_the_room_of_a_database_with_a_worker_to_a_waiting
 
 
 @pytest.mark.parametrize("gibibytes", [2.5, 3], ids=["fits beside the others", "fits nowhere"])
-def test_a_replica_that_is_lost_with_the_owner_keeps_no_other_from_making_way(gibibytes):
+def test_a_replica_that_is_lost_with_the_primary_keeps_no_other_from_making_way(gibibytes):
     world = _two_nodes([_database("one", 4, priority=1)], [])
     world.deploy(_app(gibibytes, replicas=3, max_unavailable=1))
     assert ["a", "a", "b", "b"] == sorted(world.running().values())
@@ -417,18 +419,18 @@ def test_a_stream_without_a_working_standby_makes_way_for_a_more_important_one()
     world = _two_nodes([important], [_database("two", 5, standby=streams)])
     world.kill(A)
     world.names_copies = False
-    (row,) = (one for one in world.view.volume_sets.values() if one.owner == B.id)
+    (row,) = (one for one in world.view.volume_sets.values() if one.primary == B.id)
     world.do(ReportSync(id=row.id, node_id=B.id, round=row.stream.round, sync=None))
     assert {"one.1"} == _on_b_without_a(world)
 
 
-def test_an_owner_that_never_prepares_its_volume_group_counts_its_room_only_once():
+def test_a_primary_that_never_prepares_its_volume_group_counts_its_room_only_once():
     world = _two_nodes([_database("one", 4), _app(3, lost_after_s=120)], [_app(1, "x")])
     world.slow.add(B.id)
     world.kill(A)
     world.wait(30_000)
     world.wait(10 * STALL_MS)
-    assert [B.id] == [row.owner for row in just_arrived(world.view)]
+    assert [B.id] == [row.primary for row in just_arrived(world.view)]
     assert {"one", "app", "x"} == {x.service_name for x in world.view.tasks_on(B.id) if x.is_live}
 
 

@@ -53,7 +53,7 @@ def test_services_that_run_together_have_one_volume_group(other: ServiceSpec) ->
     world = _WithFollowers()
     world.deploy(DB, other, stateful("apart", "apart", standby=None))
     assert {("data", "own"): ("db", "other")} == _groups(world)
-    world.kill(world.view.nodes[world.row.owner])
+    world.kill(world.view.nodes[world.row.primary])
     world.wait(15_000)
     heir = world.view.nodes[world.row.standbys[0].node_id]
     world.offer(heir)
@@ -127,7 +127,7 @@ def test_a_further_volume_begins_a_revision_of_which_nobody_has_a_copy() -> None
 def test_new_volumes_avoid_nodes_without_a_pool() -> None:
     world = StandbyWorld(pooled("a", "no btrfs"), B, C)
     world.deploy(DB)
-    assert (B.id, "c") == (world.row.owner, world.standbys())
+    assert (B.id, "c") == (world.row.primary, world.standbys())
 
 
 def test_a_volume_on_a_node_without_a_pool_stays_plain_and_in_use() -> None:

@@ -1,4 +1,4 @@
-"""A volume group leaves a sick owner, without loss if it can, and each loss stays on record."""
+"""A volume group leaves a sick primary, without loss if it can, and each loss stays on record."""
 
 import pytest
 from attrs import evolve
@@ -30,8 +30,8 @@ from tests.support.standby_world import (
     B,
     C,
     StandbyWorld,
-    owner_report,
     pooled,
+    primary_report,
     standby_report,
     stateful,
 )
@@ -46,7 +46,7 @@ def hand_over(world, to):
 
 def fence(world):
     row = world.row
-    world.do(ReportFenced(id=row.id, node_id=row.owner, takeover=row.takeover.number))
+    world.do(ReportFenced(id=row.id, node_id=row.primary, takeover=row.takeover.number))
 
 
 def summary(world):
@@ -62,7 +62,7 @@ def crash(world, times):
 
 
 @pytest.mark.parametrize("kind", sorted({*AilmentKind} - {AilmentKind.BROKEN_POOL}, key=str))
-def test_a_sick_owner_hands_over_and_a_third_node_gets_the_copy(kind):
+def test_a_sick_primary_hands_over_and_a_third_node_gets_the_copy(kind):
     world = StandbyWorld.with_db()
     world.sicken(A, kind)
     world.wait(2_000)
@@ -82,12 +82,12 @@ def test_a_volume_group_is_not_seized_while_it_has_no_service():
     assert (True, "") == (world.row.is_seized, doubt_of_fence(world.view, world.row))
 
 
-def test_a_volume_group_is_seized_only_after_its_owner_has_reported_the_fence():
+def test_a_volume_group_is_seized_only_after_its_primary_has_reported_the_fence():
     world = StandbyWorld.with_db()
     world.sicken(A, AilmentKind.BROKEN_POOL)
     world.wait(30_000)
     world.offer(B)
-    assert (A.id, None) == (world.row.owner, world.row.standbys[0].offer)
+    assert (A.id, None) == (world.row.primary, world.row.standbys[0].offer)
 
     fence(world)
     world.offer(B, age_ms=2_000)
@@ -106,7 +106,7 @@ def test_a_volume_group_is_seized_only_after_its_owner_has_reported_the_fence():
         (AilmentKind.LINK, CopyState.WHOLE, "no data arrived", False),
     ],
 )
-def test_an_owner_that_cannot_send_its_last_snapshot_is_seized_before_the_copy_is_too_old(
+def test_a_primary_that_cannot_send_its_last_snapshot_is_seized_before_the_copy_is_too_old(
     kind, state, obstacle, is_seized
 ):
     world = StandbyWorld.with_db()
@@ -139,13 +139,13 @@ def test_an_owner_that_sends_no_last_snapshot_is_seized_and_keeps_the_volume_gro
     assert ({"db.1": "a"}, None) == (world.running(), world.row.takeover)
 
 
-def test_only_a_user_takes_an_old_copy_from_a_sick_owner():
+def test_only_a_user_takes_an_old_copy_from_a_sick_primary():
     world = StandbyWorld.with_db()
     assert world.propose(SeizeVolumeGroup(id=world.row.id, epoch=1)).error is not None
     world.sicken(A, AilmentKind.BROKEN_POOL)
     fence(world)
     world.offer(B, age_ms=90_000)
-    assert (A.id, None) == (world.row.owner, world.row.takeover)
+    assert (A.id, None) == (world.row.primary, world.row.takeover)
     assert any(line.endswith("meshswarm volume takeover data") for line in summary(world))
 
     world.do(SeizeVolumeGroup(id=world.row.id, epoch=1))
@@ -162,7 +162,7 @@ def test_a_standby_without_an_engine_does_not_take_over():
     world.kill(A)
     world.wait(20_000)
     world.offer(B)
-    assert A.id == world.row.owner
+    assert A.id == world.row.primary
     assert "db is down until you act" in summary(world)[1]
 
 
@@ -171,7 +171,7 @@ def test_a_failing_task_tries_the_other_node_once():
     crash(world, 4)
     hand_over(world, B)
     crash(world, 8)
-    assert (B.id, None, 1) == (world.row.owner, world.row.takeover, world.row.takeovers)
+    assert (B.id, None, 1) == (world.row.primary, world.row.takeover, world.row.takeovers)
     assert ["crash_loop"] == [one.problem.code.label for one in check_services(world.view, ())]
 
 
@@ -316,7 +316,7 @@ def test_a_host_that_shuts_down_hands_over_to_a_copy_that_is_behind():
     assert ({"db.1": "b"}, 0) == (world.running(), world.row.last_switch.lost_ms)
 
 
-def test_a_sick_owner_does_not_wait_for_the_target_of_a_move():
+def test_a_sick_primary_does_not_wait_for_the_target_of_a_move():
     world = StandbyWorld.with_db()
     world.slow.add(C.id)
     world.do(MoveVolumeGroup(id=world.row.id, node_id=C.id))
@@ -352,7 +352,7 @@ def test_the_way_back_ends_the_loss_also_where_the_volume_group_has_moved_back_b
     assert "had retained" in str(list(group_changes(View(), world.view, world.row)))
 
 
-def test_nothing_moves_if_the_standby_is_stopped_just_after_the_owner():
+def test_nothing_moves_if_the_standby_is_stopped_just_after_the_primary():
     world = StandbyWorld.with_db()
     world.slow.add(C.id)
     world.sicken(A, AilmentKind.STOPPING)
@@ -365,7 +365,7 @@ def test_nothing_moves_if_the_standby_is_stopped_just_after_the_owner():
 @pytest.mark.parametrize(("obstacle", "is_seized"), [(f"{DATA_GONE} data", True), ("", False)])
 def test_only_the_volume_group_whose_data_is_gone_is_seized_at_once(obstacle, is_seized):
     world = StandbyWorld.with_db()
-    world.do(owner_report(world.row, obstacle=obstacle))
+    world.do(primary_report(world.row, obstacle=obstacle))
     assert is_seized is needs_takeover(world.row, A.id)
     assert not needs_takeover(evolve(world.row, services=()), A.id)
     assert not needs_takeover(evolve(world.row, standbys=()), A.id)
@@ -374,11 +374,11 @@ def test_only_the_volume_group_whose_data_is_gone_is_seized_at_once(obstacle, is
 
 
 @pytest.mark.parametrize("kind", [AilmentKind.POOL, AilmentKind.BROKEN_POOL, AilmentKind.ENGINE])
-def test_an_owner_that_cannot_serve_tries_again_soon_after_its_standby_has_returned(kind):
+def test_a_primary_that_cannot_serve_tries_again_soon_after_its_standby_has_returned(kind):
     world = StandbyWorld.with_db()
     world.slow = {C.id}
     if kind is AilmentKind.POOL:
-        world.do(owner_report(world.row, obstacle=f"{DATA_GONE} data"))
+        world.do(primary_report(world.row, obstacle=f"{DATA_GONE} data"))
     world.sicken(A, kind)
     world.kill(B)
     world.wait(6_000)

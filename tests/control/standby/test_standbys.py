@@ -11,14 +11,15 @@ def test_a_standby_is_in_another_zone() -> None:
     zones = {"a": "east", "b": "east", "c": "west"}
     world = StandbyWorld(*(pooled(name, labels={"zone": zone}) for name, zone in zones.items()))
     world.deploy(stateful("db", "data"))
-    assert (A.id, "c") == (world.row.owner, world.standbys())
+    assert (A.id, "c") == (world.row.primary, world.standbys())
 
 
 def test_the_only_manager_is_the_last_choice() -> None:
-    """Its reboot would end both sources of the lease, and so stop the tasks on a healthy owner."""
+    """Its reboot would end both sources of the lease, and so stop the tasks on a healthy
+    primary."""
     world = StandbyWorld(pooled("a", role=NodeRole.WORKER), B, pooled("c", role=NodeRole.WORKER))
     world.deploy(stateful("db", "data"))
-    assert (A.id, "c") == (world.row.owner, world.standbys())
+    assert (A.id, "c") == (world.row.primary, world.standbys())
 
 
 def test_a_volume_group_has_as_many_standbys_as_there_are_nodes_for() -> None:
@@ -50,7 +51,7 @@ def test_a_new_copy_begins_with_the_takeover() -> None:
     world.kill(A)
     world.wait(15_000)
     world.offer(B)
-    assert (B.id, "ac") == (world.row.owner, world.standbys())
+    assert (B.id, "ac") == (world.row.primary, world.standbys())
     world.slow = set()
     world.work()
     assert ("c", (A.id,)) == (world.standbys(), world.row.dropped)
@@ -65,11 +66,11 @@ def test_a_lost_primary_that_catches_up_before_the_full_copy_is_the_standby() ->
     world.wait(30_000)
     world.revive(A)
     world.wait(PATIENCE_MS)
-    assert (B.id, "a", (C.id,)) == (world.row.owner, world.standbys(), world.row.dropped)
+    assert (B.id, "a", (C.id,)) == (world.row.primary, world.standbys(), world.row.dropped)
 
 
 def test_a_former_standby_is_chosen_again_only_after_it_has_removed_its_copy() -> None:
-    """It could otherwise take over at once, from an owner that does not ask for its promises."""
+    """It could otherwise take over at once, from a primary that does not ask for its promises."""
     world = StandbyWorld.with_db()
     world.slow = {B.id}
     world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN))

@@ -14,7 +14,7 @@ from meshswarm.store.commands import ReportTasks, TaskReport, UpdateNode
 from meshswarm.store.lookups.standby import why_cannot_start
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.standby import MoveVolumeGroup, ReportFenced, ReportSync
-from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld, owner_report
+from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld, primary_report
 
 DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
 STREAMS = StandbyPolicy(streams=True)
@@ -31,7 +31,7 @@ def without_heir() -> StandbyWorld:
 
 def name_sync(world, node):
     row = world.row
-    world.do(ReportSync(id=row.id, node_id=row.owner, round=row.stream.round, sync=node.id))
+    world.do(ReportSync(id=row.id, node_id=row.primary, round=row.stream.round, sync=node.id))
 
 
 def test_a_standby_that_fails_the_check_keeps_its_copy_until_another_is_whole():
@@ -119,7 +119,7 @@ def test_a_takeover_prefers_a_copy_that_can_start_within_max_loss(age_ms, heir):
     world.wait(15_000)
     world.offer(B, 8)
     world.offer(C, 7, age_ms)
-    assert heir.id == world.row.owner
+    assert heir.id == world.row.primary
 
 
 def test_a_volume_group_that_was_saved_from_a_shutdown_moves_on_at_its_first_failure():
@@ -130,7 +130,7 @@ def test_a_volume_group_that_was_saved_from_a_shutdown_moves_on_at_its_first_fai
     world.kill(A)
     world.check(C, "")
     world.wait(600_000)
-    assert (B.id, "c", None) == (world.row.owner, world.standbys(), world.row.takeover)
+    assert (B.id, "c", None) == (world.row.primary, world.standbys(), world.row.takeover)
     (task,) = (one for one in world.view.tasks_on(B.id) if one.is_live)
     status = TaskStatus(state=TaskState.FAILED, reason=Reason.MOUNT_FAILED, since_ms=world.now_ms)
     world.do(ReportTasks(node_id=B.id, reports=(TaskReport(task_id=task.id, status=status),)))
@@ -138,13 +138,13 @@ def test_a_volume_group_that_was_saved_from_a_shutdown_moves_on_at_its_first_fai
     assert (C.id, "it could not start the tasks") == (takeover.target, takeover.cause)
 
 
-def test_the_last_copy_takes_over_from_an_owner_whose_data_is_gone():
+def test_the_last_copy_takes_over_from_a_primary_whose_data_is_gone():
     world = without_heir()
-    world.do(owner_report(world.row, obstacle=f"{DATA_GONE} data"))
+    world.do(primary_report(world.row, obstacle=f"{DATA_GONE} data"))
     world.sicken(A, AilmentKind.POOL)
     world.do(ReportFenced(id=world.row.id, node_id=A.id, takeover=world.row.takeovers))
     world.offer(B)
-    assert B.id == world.row.owner
+    assert B.id == world.row.primary
 
 
 def test_a_node_that_went_back_to_an_earlier_release_counts_again():

@@ -37,8 +37,8 @@ from tests.support.standby_world import (
     B,
     C,
     StandbyWorld,
-    owner_report,
     pooled,
+    primary_report,
     standby_report,
     stateful,
 )
@@ -48,7 +48,7 @@ STREAMS = StandbyPolicy(streams=True)
 
 def naming(world, node):
     row = world.row
-    return ReportSync(id=row.id, node_id=row.owner, round=row.stream.round, sync=node and node.id)
+    return ReportSync(id=row.id, node_id=row.primary, round=row.stream.round, sync=node and node.id)
 
 
 @pytest.fixture
@@ -59,14 +59,14 @@ def world():
     return made
 
 
-def lose_owner(world):
+def lose_primary(world):
     world.kill(A)
     world.wait(9_000)
     world.offer(B)
 
 
 def test_the_synchronous_copy_takes_over_within_nine_seconds_and_without_loss(world):
-    lose_owner(world)
+    lose_primary(world)
     assert ({"db.1": "b"}, 0) == (world.running(), world.row.last_switch.lost_ms)
     assert world.row.stream.sync is None
 
@@ -76,10 +76,10 @@ def test_another_copy_is_an_alert_and_waits_for_a_person(world, is_recovery):
     world.do(DoubtStreams() if is_recovery else naming(world, None))
     world.wait(15_000)
     assert [AlertKind.STANDBY_MISSING] == [one.alert for one in findings(world.view, world.now_ms)]
-    lose_owner(world)
-    assert A.id == world.row.owner
+    lose_primary(world)
+    assert A.id == world.row.primary
     world.do(AcceptLoss(id=world.row.id, takeover=world.row.takeover.number))
-    assert (B.id, None) == (world.row.owner, world.row.last_switch.lost_ms)
+    assert (B.id, None) == (world.row.primary, world.row.last_switch.lost_ms)
 
 
 def test_a_late_report_and_one_during_a_takeover_change_nothing(world):
@@ -163,10 +163,10 @@ def test_after_down_compose_may_write_on_a_silent_host_so_a_person_decides(polic
     if policy.streams:
         world.do(naming(world, B))
     remove_service(world)
-    lose_owner(world)
+    lose_primary(world)
     world.deploy(stateful("db", "data", standby=policy))
     world.wait(60_000)
-    assert A.id == world.row.owner
+    assert A.id == world.row.primary
     (finding,) = findings(world.view, world.now_ms)
     for said in (finding, prospect_of(world.view, world.row)):
         assert "Docker Compose" in said.text
@@ -175,9 +175,9 @@ def test_after_down_compose_may_write_on_a_silent_host_so_a_person_decides(polic
     assert ({"db.1": "b"}, None) == (world.running(), world.row.last_switch.lost_ms)
 
 
-def test_after_down_the_copy_is_synchronous_only_while_the_owner_is_heard(world):
+def test_after_down_the_copy_is_synchronous_only_while_the_primary_is_heard(world):
     remove_service(world)
-    lose_owner(world)
+    lose_primary(world)
     assert CopyState.BEHIND is world.row.standby(B.id).state
     world.revive(A)
     world.wait(1_000)
@@ -185,7 +185,7 @@ def test_after_down_the_copy_is_synchronous_only_while_the_owner_is_heard(world)
 
 
 @pytest.mark.parametrize(("kind", "kept"), [(AilmentKind.ENGINE, "ac"), (AilmentKind.LINK, "c")])
-def test_a_sick_owner_keeps_its_data_unless_commits_would_wait_for_its_link(world, kind, kept):
+def test_a_sick_primary_keeps_its_data_unless_commits_would_wait_for_its_link(world, kind, kept):
     world.sicken(A, kind)
     world.wait(2_000)
     world.take_last_snapshot()
@@ -196,7 +196,7 @@ def test_a_sick_owner_keeps_its_data_unless_commits_would_wait_for_its_link(worl
 
 
 @pytest.mark.parametrize("by_s", [0, 1, 60])
-def test_a_drained_node_serves_again_if_the_new_owner_is_lost_before_the_next_copy(world, by_s):
+def test_a_drained_node_serves_again_if_the_new_primary_is_lost_before_the_next_copy(world, by_s):
     world.slow = {C.id}
     world.do(UpdateNode(node_id=A.id, availability=Availability.DRAIN, drain_s=by_s))
     world.take_last_snapshot()
@@ -227,7 +227,7 @@ def leavers(world, by_ms, *nodes, **fields):
 
 
 @pytest.mark.parametrize("end", ["copied", "stuck", "lost", "drained", "late", "unused"])
-@pytest.mark.parametrize("node", [A, B], ids=["owner", "standby"])
+@pytest.mark.parametrize("node", [A, B], ids=["primary", "standby"])
 def test_a_node_leaves_the_cluster_once_its_copy_is_replaced_or_cannot_be(world, node, end):
     began_ms = world.now_ms
     world.propose(UpdateNode(node_id=node.id, availability=Availability.DRAIN))
@@ -278,7 +278,7 @@ def test_two_standbys_that_leave_do_not_count_on_each_other():
 
 
 @pytest.mark.parametrize("is_expelled", [False, True])
-def test_the_only_standby_does_not_leave_while_the_owner_falls_silent(world, is_expelled):
+def test_the_only_standby_does_not_leave_while_the_primary_falls_silent(world, is_expelled):
     world.slow = {C.id}
     world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN))
     world.kill(A)
@@ -302,7 +302,7 @@ def test_an_expelled_standby_stays_for_its_takeover(world, kind):
 
 
 def test_the_last_copy_of_data_that_is_gone_keeps_its_node_in_the_cluster(world):
-    world.do(owner_report(world.row, obstacle=f"{DATA_GONE} data"))
+    world.do(primary_report(world.row, obstacle=f"{DATA_GONE} data"))
     (reason,) = groups_keeping(world.view, B.id)
     assert "b has the last copy of data" in reason.text
 
@@ -311,7 +311,7 @@ def test_the_last_copy_of_data_that_is_gone_keeps_its_node_in_the_cluster(world)
     ("kind", "moves"),
     [(AilmentKind.ENGINE, True), (AilmentKind.BROKEN_POOL, True), (AilmentKind.LINK, False)],
 )
-def test_a_drained_standby_takes_over_only_from_an_owner_that_cannot_serve(world, kind, moves):
+def test_a_drained_standby_takes_over_only_from_a_primary_that_cannot_serve(world, kind, moves):
     world.slow = {C.id}
     world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN, drain_s=1))
     world.sicken(A, kind)

@@ -16,7 +16,7 @@ from meshswarm.store.topics.standby import (
     KeepSnapshot,
     MoveVolumeGroup,
     RestoreSnapshot,
-    SwitchOwner,
+    SwitchPrimary,
 )
 from tests.support.deciding import decided
 from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld, symptoms_report
@@ -24,7 +24,7 @@ from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld, sympt
 DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
 
 
-def _lose_owner(world: StandbyWorld, silent_ms: int = 15_000) -> StandbyWorld:
+def _lose_primary(world: StandbyWorld, silent_ms: int = 15_000) -> StandbyWorld:
     world.kill(A)
     world.wait(silent_ms)
     return world
@@ -35,24 +35,24 @@ def _lost_ms(world: StandbyWorld) -> int | None:
     return world.row.last_switch.lost_ms
 
 
-# --- a lost owner -------------------------------------------------------------------------------
+# --- a lost primary -------------------------------------------------------------------------------
 
 
-def test_a_lost_owner_is_replaced_only_after_its_lease() -> None:
-    world = _lose_owner(StandbyWorld.with_db(), 5_000)
+def test_a_lost_primary_is_replaced_only_after_its_lease() -> None:
+    world = _lose_primary(StandbyWorld.with_db(), 5_000)
     world.offer(B, age_ms=2_000)
     waits_ms = patience_ms(world.view, world.row, world.policy)
     assert 1_000 * LEASE_S < waits_ms < 15_000
     world.wait(waits_ms - 5_001)
-    assert A.id == world.row.owner
+    assert A.id == world.row.primary
     world.wait(1)
-    assert (B.id, 2, "1-7-0") == (world.row.owner, world.row.epoch, world.row.base)
+    assert (B.id, 2, "1-7-0") == (world.row.primary, world.row.epoch, world.row.base)
     assert ({"db.1": "b"}, "c", 14_600) == (world.running(), world.standbys(), _lost_ms(world))
 
 
 def test_without_an_offer_the_task_stays_with_its_node() -> None:
-    world = _lose_owner(StandbyWorld.with_db(), 3_600_000)
-    assert (A.id, True, 1) == (world.row.owner, world.row.is_lost, len(world.view.tasks))
+    world = _lose_primary(StandbyWorld.with_db(), 3_600_000)
+    assert (A.id, True, 1) == (world.row.primary, world.row.is_lost, len(world.view.tasks))
 
 
 def _leave_out(world):
@@ -64,14 +64,14 @@ def _leave_out(world):
 def test_a_manager_that_missed_a_recovery_is_replaced_only_by_a_person(has_begun):
     world = StandbyWorld.with_db()
     if has_begun:
-        _lose_owner(world, 5_000).offer(B)
+        _lose_primary(world, 5_000).offer(B)
     _leave_out(world)
-    _lose_owner(world).offer(B)
+    _lose_primary(world).offer(B)
     world.wait(600_000)
-    assert A.id == world.row.owner
+    assert A.id == world.row.primary
     assert "switch that host off" in prospect_of(world.view, world.row).text
     world.do(AcceptLoss(id=world.row.id, takeover=world.row.takeovers))
-    assert (B.id, None) == (world.row.owner, _lost_ms(world))
+    assert (B.id, None) == (world.row.primary, _lost_ms(world))
 
 
 def test_a_manager_that_has_rejoined_is_replaced_as_usual():
@@ -80,58 +80,62 @@ def test_a_manager_that_has_rejoined_is_replaced_as_usual():
     node = world.view.nodes[A.id]
     same = {key: getattr(node, key) for key in ("name", "role", "address", "labels", "description")}
     world.do(RegisterNode(node_id=A.id, incarnation=node.incarnation + 1, **same))
-    _lose_owner(world).offer(B)
-    assert B.id == world.row.owner
+    _lose_primary(world).offer(B)
+    assert B.id == world.row.primary
 
 
 @pytest.mark.parametrize("age_ms", [60_000, None])
 def test_a_loss_that_is_too_great_or_unknown_waits_for_a_user(age_ms: int | None) -> None:
-    world = _lose_owner(StandbyWorld.with_db())
+    world = _lose_primary(StandbyWorld.with_db())
     world.offer(B, age_ms=age_ms)
     world.wait(600_000)
-    assert A.id == world.row.owner
+    assert A.id == world.row.primary
     world.do(AcceptLoss(id=world.row.id, takeover=1))
     assert ({"db.1": "b"}, age_ms and 72_600) == (world.running(), _lost_ms(world))
 
 
 @pytest.mark.parametrize("is_accepted", [False, True])
 def test_the_newest_copy_wins_even_if_its_offer_comes_last(is_accepted: bool) -> None:
-    world = _lose_owner(StandbyWorld.with_db(TWO_COPIES))
+    world = _lose_primary(StandbyWorld.with_db(TWO_COPIES))
     if is_accepted:
         world.do(AcceptLoss(id=world.row.id, takeover=1))
     world.offer(C, 7)
-    assert A.id == world.row.owner
+    assert A.id == world.row.primary
     world.offer(B, 8)
-    assert B.id == world.row.owner
+    assert B.id == world.row.primary
 
 
 def test_an_accepted_takeover_does_not_wait_for_ever_for_another_offer() -> None:
-    world = _lose_owner(StandbyWorld.with_db(TWO_COPIES))
+    world = _lose_primary(StandbyWorld.with_db(TWO_COPIES))
     world.offer(C)
     world.do(AcceptLoss(id=world.row.id, takeover=1))
     world.wait(OFFERS_MS)
-    assert C.id == world.row.owner
+    assert C.id == world.row.primary
 
 
 def test_a_standby_that_is_down_is_not_awaited() -> None:
-    world = _lose_owner(StandbyWorld.with_db(TWO_COPIES))
+    world = _lose_primary(StandbyWorld.with_db(TWO_COPIES))
     world.offer(C)
     world.kill(B)
     world.wait(5_000)
-    assert C.id == world.row.owner
+    assert C.id == world.row.primary
 
 
-def test_an_owner_that_returns_in_time_keeps_its_volume_group_and_its_task() -> None:
-    world = _lose_owner(StandbyWorld.with_db(), 8_000)
+def test_a_primary_that_returns_in_time_keeps_its_volume_group_and_its_task() -> None:
+    world = _lose_primary(StandbyWorld.with_db(), 8_000)
     world.offer(B)
     world.revive(A)
     world.wait(60_000)
-    assert (A.id, None, None) == (world.row.owner, world.row.takeover, world.row.standbys[0].offer)
+    assert (A.id, None, None) == (
+        world.row.primary,
+        world.row.takeover,
+        world.row.standbys[0].offer,
+    )
     assert ({"db.1": "a"}, 1) == (world.running(), len(world.view.tasks))
 
 
-def test_an_owner_that_returns_too_late_keeps_its_data_aside() -> None:
-    world = _lose_owner(StandbyWorld.with_db())
+def test_a_primary_that_returns_too_late_keeps_its_data_aside() -> None:
+    world = _lose_primary(StandbyWorld.with_db())
     world.offer(B)
     world.revive(A)
     world.wait(60_000)
@@ -139,14 +143,14 @@ def test_an_owner_that_returns_too_late_keeps_its_data_aside() -> None:
 
 
 def test_a_new_leader_waits_for_a_whole_lease_of_its_own() -> None:
-    world = _lose_owner(StandbyWorld.with_db(), 5_000)
+    world = _lose_primary(StandbyWorld.with_db(), 5_000)
     world.offer(B)
 
     def switches(leading_ms: int) -> bool:
         decision = decided(
             world.view, now_ms=world.now_ms, silent={"a": 60_000}, leading_ms=leading_ms
         )
-        return any(isinstance(one, SwitchOwner) for one in decision.commands)
+        return any(isinstance(one, SwitchPrimary) for one in decision.commands)
 
     assert (False, True) == (switches(10_000), switches(15_000))
 
@@ -155,11 +159,11 @@ def test_the_time_for_an_announced_restart_is_awaited_and_counts_as_lost() -> No
     """The node has ended, but its tasks have answered clients for all that time."""
     world = StandbyWorld.with_db()
     world.propose(AnnounceRestart(node_id=A.id, incarnation=1, restart_ms=30_000))
-    _lose_owner(world, 35_000).offer(B, age_ms=2_000)
+    _lose_primary(world, 35_000).offer(B, age_ms=2_000)
     world.wait(5_000)
-    assert A.id == world.row.owner
+    assert A.id == world.row.primary
     world.wait(5_000)
-    assert (B.id, 43_000) == (world.row.owner, _lost_ms(world))
+    assert (B.id, 43_000) == (world.row.primary, _lost_ms(world))
 
 
 # --- planned takeovers --------------------------------------------------------------------------
@@ -175,14 +179,14 @@ def test_a_volume_group_leaves_its_node_with_the_last_snapshot(command: Command)
     world.offer(B, 6)
     world.take_last_snapshot(7)
     world.offer(B, 6)
-    assert A.id == world.row.owner
+    assert A.id == world.row.primary
     world.offer(B, 7)
     assert ({"db.1": "b"}, 0, 1) == (world.running(), _lost_ms(world), world.row.spare_epoch)
     assert [] == awaited_tasks(world.view, A.id)
 
 
 @pytest.mark.parametrize("command", [DRAIN, symptoms_report(A, AilmentKind.ENGINE)])
-def test_the_former_owner_keeps_its_data_until_another_copy_is_whole(command: Command) -> None:
+def test_the_former_primary_keeps_its_data_until_another_copy_is_whole(command: Command) -> None:
     world = StandbyWorld.with_db()
     world.slow = {C.id}
     world.do(command)
@@ -254,10 +258,10 @@ def test_a_task_whose_drain_has_failed_runs_again_where_its_data_is() -> None:
     assert ("b went down", {"db.1": "a"}) == (world.row.failure, world.running())
 
 
-def test_an_owner_that_is_lost_during_a_move_is_replaced_like_any_other() -> None:
+def test_a_primary_that_is_lost_during_a_move_is_replaced_like_any_other() -> None:
     world = StandbyWorld.with_db()
     world.do(DRAIN)
-    _lose_owner(world).offer(B)
+    _lose_primary(world).offer(B)
     assert world.row.last_switch is not None
     assert (TakeoverKind.LOST, {"db.1": "b"}) == (world.row.last_switch.kind, world.running())
 

@@ -12,7 +12,7 @@ from meshswarm.store.topics.standby import ReportStandby
 from tests.control.rollouts.test_held_back import reserving
 from tests.control.standby.test_priorities import _after, _World
 from tests.control.standby.test_room_holds import EagerWorld, _app, _database, _only_on, _two_nodes
-from tests.support.standby_world import A, B, C, owner_report, stateful
+from tests.support.standby_world import A, B, C, primary_report, stateful
 
 
 class _SlowCopies(EagerWorld):
@@ -42,7 +42,7 @@ def _crash(world, name):
     world.wait(20_000)
 
 
-@pytest.mark.parametrize("end", ["time", "room on the owner", "no replica", "obstacle"])
+@pytest.mark.parametrize("end", ["time", "capacity on the primary", "no replica", "obstacle"])
 def test_a_waiting_task_gets_the_room_once_it_is_no_longer_kept(end):
     world = _two_nodes([_database("db", 5)], [], _SlowCopies)
     world.deploy(_vip(5), _app(5, constraints=_only_on(B)))
@@ -50,12 +50,12 @@ def test_a_waiting_task_gets_the_room_once_it_is_no_longer_kept(end):
     match end:
         case "time":
             world.wait(WAY_OUT_MS)
-        case "room on the owner":
+        case "capacity on the primary":
             world.deploy(_vip(5, replicas=0))
         case "no replica":
             world.deploy(_database("db", 5, replicas=0))
         case "obstacle":
-            world.do(owner_report(world.row, obstacle="no snapshot"))
+            world.do(primary_report(world.row, obstacle="no snapshot"))
     assert "b" == world.running()["app.1"]
 
 

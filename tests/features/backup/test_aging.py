@@ -123,7 +123,7 @@ def test_wal_that_piles_up_without_a_schedule_is_a_problem_until_a_backup(days, 
     world.now_ms += days * DAY_MS
     (row,) = world.view.volume_sets.values()
     archive = Archive(line="x", until_ms=world.now_ms)
-    world.do(ReportArchive(id=row.id, node_id=row.owner, revision=row.revision, archive=archive))
+    world.do(ReportArchive(id=row.id, node_id=row.primary, revision=row.revision, archive=archive))
     assert kinds == world.troubles()
     world.back_up()
     assert [] == world.troubles()

@@ -58,6 +58,6 @@ def test_a_restore_of_one_service_says_that_the_others_stay_ahead(world):
 
 
 def test_a_restore_of_one_service_from_a_lost_node_brings_all_volumes(world):
-    world.lose(*(world.view.nodes[x] for x in (world.row.owner, world.row.standbys[0].node_id)))
+    world.lose(*(world.view.nodes[x] for x in (world.row.primary, world.row.standbys[0].node_id)))
     (row,) = planned(world.view, "shop_db")
     assert (world.night, BOTH) == (row.backup, {*row.names})

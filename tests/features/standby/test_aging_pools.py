@@ -28,7 +28,7 @@ host = test_btrfs_pool.host
 
 
 async def test_a_pool_that_takes_writes_but_cannot_read_them_is_sick(host):
-    pool, marker = await host.owner(), secrets.token_bytes(MIB)
+    pool, marker = await host.primary(), secrets.token_bytes(MIB)
     (host.data(pool) / "table").write_bytes(marker)
     await pool.snapshot(GROUP, "1.1")
     with pool.root.with_suffix(".img").open("r+b") as file, mmap.mmap(file.fileno(), 0) as disk:
@@ -46,7 +46,7 @@ async def test_a_pool_that_takes_writes_but_cannot_read_them_is_sick(host):
 
 
 async def test_retained_data_does_not_expire_even_if_release_0_6_has_marked_it(host):
-    pool = await host.owner()
+    pool = await host.primary()
     await pool.retire(GROUP, keeps=True)
     (new,) = (pool.root / "asides").iterdir()
     (old := new.with_name("old.1.1")).mkdir()
@@ -56,7 +56,7 @@ async def test_retained_data_does_not_expire_even_if_release_0_6_has_marked_it(h
 
 
 async def test_a_retained_snapshot_outlasts_its_group_and_can_be_opened(host):
-    pool = await host.owner()
+    pool = await host.primary()
     (host.data(pool) / "table").write_text("then")
     await pool.snapshot(GROUP, "kept-7-1000")
     for _ in range(2):
@@ -91,9 +91,9 @@ def settled_use(pool):
 @pytest.mark.parametrize("rounds", sampled([20, 700]))
 async def test_three_times_as_many_copies_leave_both_pools_as_large_as_before(host, rounds):
     """Each round rewrites pages of a table, replaces a file, and copies the difference."""
-    owner = await host.owner(volume_pool_max_bytes=0)
+    primary = await host.primary(volume_pool_max_bytes=0)
     standby, random = host.pool("b", volume_pool_max_bytes=0), Random(1)
-    (table := host.data(owner) / "table").write_bytes(random.randbytes(MIB))
+    (table := host.data(primary) / "table").write_bytes(random.randbytes(MIB))
     seen, parent = [], None
     for number in range(1, 3 * rounds + 1):
         with table.open("r+b") as file:
@@ -102,13 +102,13 @@ async def test_three_times_as_many_copies_leave_both_pools_as_large_as_before(ho
                 file.write(random.randbytes(8_192))
         table.with_name(f"upload-{number}").write_bytes(random.randbytes(200_000))
         table.with_name(f"upload-{number - 10}").unlink(missing_ok=True)
-        await test_btrfs_pool.copy(owner, standby, name := f"1.{number}", parent)
-        for pool in (owner, standby):
+        await test_btrfs_pool.copy(primary, standby, name := f"1.{number}", parent)
+        for pool in (primary, standby):
             await pool.delete(GROUP, [parent] if parent else [])
             await pool._tend()
         parent = name
         if number in (rounds, 3 * rounds):
-            seen.append([await asyncio.to_thread(settled_use, one) for one in (owner, standby)])
+            seen.append([await asyncio.to_thread(settled_use, one) for one in (primary, standby)])
 
     for early, late in zip(*seen, strict=True):
         assert late.pop("chunks") - early.pop("chunks") < early["file"] // 9  # one may be spare
@@ -117,7 +117,7 @@ async def test_three_times_as_many_copies_leave_both_pools_as_large_as_before(ho
 
 async def fragmented_pool(host):
     """Return a pool that was full once. Few files are left, but they lie in all of its chunks."""
-    pool = await host.owner(volume_pool_max_bytes=400 * MIB)
+    pool = await host.primary(volume_pool_max_bytes=400 * MIB)
     folder = host.data(pool)
 
     def fill():

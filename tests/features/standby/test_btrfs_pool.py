@@ -22,8 +22,8 @@ from meshswarm.features.standby.agent.btrfs.asides import Asides
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
 from meshswarm.features.standby.agent.btrfs.pool_health import use_of
-from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.pool import Contents
+from meshswarm.features.standby.agent.primaries import Primaries
 from meshswarm.model.standby import (
     ASIDE_PREFIX,
     Change,
@@ -85,28 +85,28 @@ async def test_a_disk_without_room_is_an_obstacle_and_keeps_no_volume_in_a_volum
     sh("mount", "--mkdir", "-t", "tmpfs", "-o", "size=100M", "tmpfs", str(host.folder / "small"))
     pool = host.pool(volume_pool_dir=str(host.folder / "small/pools"))
     assert "no space for a volume pool" in (await pool.look()).obstacle
-    owner = Owner("a", pool, dict, int)
-    row = VolumeGroup(id=GROUP, names=(host.name,), owner="a", changes={host.name: Change.ADOPT})
+    primary = Primaries("a", pool, dict, int)
+    row = VolumeGroup(id=GROUP, names=(host.name,), primary="a", changes={host.name: Change.ADOPT})
     with pytest.raises(Conflict, match="no space for a volume pool"):
-        await owner.work(row)
-    report = await owner.work(
+        await primary.work(row)
+    report = await primary.work(
         evolve(row, names=(), changes={host.name: Change.RELEASE}, revision=2)
     )
     assert (2, "") == (report.revision, report.obstacle)
 
 
 async def test_nodes_that_share_an_engine_take_a_volume_over_from_each_other(host):
-    owner, standby = await host.owner(), host.pool("b")
-    await copy(owner, standby, "1-1-0")
+    primary, standby = await host.primary(), host.pool("b")
+    await copy(primary, standby, "1-1-0")
     await standby.check_absent(GROUP, [host.name])
     await standby.begin(GROUP, 2, "1-1-0")
     await standby.attach(GROUP, host.name, adopts=False, must_exist=True)
-    await owner.retire(GROUP, keeps=True)
+    await primary.retire(GROUP, keeps=True)
     assert str(host.data(standby)) == host.volume()["Options"]["device"]
 
 
 async def test_the_image_fills_a_new_volume_and_a_missing_pool_starts_nothing(host):
-    pool = await host.owner()
+    pool = await host.primary()
     host.shell("true", at="/bin", remove=True)
     assert (host.data(pool) / "busybox").exists()
     assert "shop" == host.volume()["Labels"]["team"]
@@ -118,33 +118,33 @@ async def test_the_image_fills_a_new_volume_and_a_missing_pool_starts_nothing(ho
 
 
 async def test_only_differences_are_sent_whichever_node_owns_the_volume_group(host):
-    owner, standby = await host.owner(), host.pool("b")
-    fill(host.data(owner))
-    assert await copy(owner, standby, "1-1-0") > 2 * MIB
+    primary, standby = await host.primary(), host.pool("b")
+    fill(host.data(primary))
+    assert await copy(primary, standby, "1-1-0") > 2 * MIB
     parent = "1-1-0"
     for epoch in (2, 3, 4):
-        await owner.retire(GROUP, keeps=False)
-        owner, standby = standby, owner
-        await owner.begin(GROUP, epoch, parent)
-        await owner.attach(GROUP, host.name, adopts=False, must_exist=True)
+        await primary.retire(GROUP, keeps=False)
+        primary, standby = standby, primary
+        await primary.begin(GROUP, epoch, parent)
+        await primary.attach(GROUP, host.name, adopts=False, must_exist=True)
         host.shell(f"echo {epoch} >> /data/epochs", remove=True)
-        sh("cp", "--reflink", str(host.data(owner) / "big"), str(host.data(owner) / str(epoch)))
+        sh("cp", "--reflink", str(host.data(primary) / "big"), str(host.data(primary) / str(epoch)))
         name = f"{epoch}-1-0"
-        assert await copy(owner, standby, name, parent) < 10_000
+        assert await copy(primary, standby, name, parent) < 10_000
         copied = standby.root / "sets" / GROUP / "snapshots" / name / "data/volumes" / host.name
-        assert facts_of(host.data(owner)) == facts_of(copied)
-        for pool in (owner, standby):
+        assert facts_of(host.data(primary)) == facts_of(copied)
+        for pool in (primary, standby):
             await pool.delete(GROUP, [parent])
         parent = name
-    assert "2\n3\n4\n" == (host.data(owner) / "epochs").read_text()
+    assert "2\n3\n4\n" == (host.data(primary) / "epochs").read_text()
     assert Contents(snapshots=frozenset({parent})) == await standby.contents(GROUP)
 
 
 async def test_cut_and_damaged_streams_leave_nothing(host):
-    owner, standby = await host.owner(), host.pool("b")
-    fill(host.data(owner))
-    await owner.snapshot(GROUP, "1-1-0")
-    whole = await stream(owner, "1-1-0")
+    primary, standby = await host.primary(), host.pool("b")
+    fill(host.data(primary))
+    await primary.snapshot(GROUP, "1-1-0")
+    whole = await stream(primary, "1-1-0")
     flipped = whole[:MIB] + bytes([whole[MIB] ^ 1]) + whole[MIB + 1 :]
 
     async def broken():
@@ -163,7 +163,7 @@ async def test_cut_and_damaged_streams_leave_nothing(host):
 
 
 async def test_each_write_counts_as_a_change_and_nothing_else_does(host):
-    pool = await host.owner()
+    pool = await host.primary()
     path = host.data(pool) / "file"
     path.write_bytes(bytes(8192))
     with path.open("r+b", buffering=0) as file, mmap.mmap(file.fileno(), 0) as mapped:
@@ -187,7 +187,7 @@ async def test_each_write_counts_as_a_change_and_nothing_else_does(host):
 
 async def test_a_pool_that_broke_before_its_next_commit_does_not_count_as_unchanged(host):
     with device(host.folder) as loop:
-        pool = await host.owner(volume_pool_device=loop)
+        pool = await host.primary(volume_pool_device=loop)
         await pool.snapshot(GROUP, "1-1-0")
         with (host.data(pool) / "file").open("wb", buffering=0) as file:
             file.write(b"confirmed")
@@ -202,40 +202,40 @@ async def test_a_pool_that_broke_before_its_next_commit_does_not_count_as_unchan
 
 async def test_a_file_grows_for_a_copy_until_its_limit_and_then_spares_some_room(host, monkeypatch):
     monkeypatch.setattr(storage, "headroom", lambda _: 128 * MIB)
-    owner = await host.owner(volume_pool_max_bytes=0)
+    primary = await host.primary(volume_pool_max_bytes=0)
     standby = host.pool("b", volume_pool_max_bytes=400 * MIB)
     file = standby.root.with_name("pool.img")
 
     async def write(name):
-        await owner._grow(200 * MIB)
-        (host.data(owner) / name).write_bytes(b"x" * (200 * MIB))
+        await primary._grow(200 * MIB)
+        (host.data(primary) / name).write_bytes(b"x" * (200 * MIB))
 
     await write("one")
-    await copy(owner, standby, "1-1-0")
+    await copy(primary, standby, "1-1-0")
     assert 256 * MIB < file.stat().st_size <= min(400 * MIB, 512 * file.stat().st_blocks)
     assert "" == standby.facts.low_space
     await write("two")
     with pytest.raises(Conflict, match="no space for the copy"):
-        await copy(owner, standby, "1-2-0", "1-1-0")
+        await copy(primary, standby, "1-2-0", "1-1-0")
     assert "free" in standby.facts.low_space
     assert {"1-1-0"} == (await standby.contents(GROUP)).snapshots
 
 
 async def test_the_use_of_a_pool_tells_live_data_snapshots_and_old_data_apart(host):
-    owner, standby = await host.owner(), host.pool("b")
+    primary, standby = await host.primary(), host.pool("b")
     for name, size_mib in (("deleted", 40), ("live", 20)):
-        (host.data(owner) / name).write_bytes(os.urandom(size_mib * MIB))
-    await owner.snapshot(GROUP, "1-1-0")
-    (host.data(owner) / "deleted").unlink()
-    await copy(owner, standby, "1-2-0")
-    (owner.root / "asides" / "old").write_bytes(os.urandom(60 * MIB))
-    system.sync(owner.root)
+        (host.data(primary) / name).write_bytes(os.urandom(size_mib * MIB))
+    await primary.snapshot(GROUP, "1-1-0")
+    (host.data(primary) / "deleted").unlink()
+    await copy(primary, standby, "1-2-0")
+    (primary.root / "asides" / "old").write_bytes(os.urandom(60 * MIB))
+    system.sync(primary.root)
 
     def tens_of_mib(pool):
         found = {kind: used // (10 * MIB) for kind, used in use_of([pool.root]).items()}
         return {kind: used for kind, used in found.items() if used}
 
-    assert tens_of_mib(owner) == {"live data": 2, "snapshots": 4, "retained old data": 6}
+    assert tens_of_mib(primary) == {"live data": 2, "snapshots": 4, "retained old data": 6}
     assert tens_of_mib(standby) == {"live data": 2}
 
 
@@ -325,7 +325,7 @@ async def test_volumes_that_are_used_foreign_or_too_large_stay_as_they_are(host)
 
 
 async def test_a_pruned_volume_returns_and_a_backup_is_restored_into_the_pool(host):
-    pool, data = await host.owner(), VolumeData("", "c", "a", "a")
+    pool, data = await host.primary(), VolumeData("", "c", "a", "a")
     fill(host.data(pool))
     facts, staged = facts_of(host.data(pool)), f"{host.name}-staged"
     host.api.volumes.get(host.name).remove()
@@ -346,7 +346,7 @@ async def test_a_pruned_volume_returns_and_a_backup_is_restored_into_the_pool(ho
 
 
 async def test_data_stays_aside_until_it_is_removed_and_then_the_pool_goes(host, monkeypatch):
-    pool = await host.owner()
+    pool = await host.primary()
     (host.data(pool) / "last").write_text("words")
     await pool.retire(GROUP, keeps=True)
     await pool.delete(GROUP, [])
@@ -377,7 +377,7 @@ async def test_data_stays_aside_until_it_is_removed_and_then_the_pool_goes(host,
 
 async def test_only_a_blank_device_is_formatted(host):
     with device(host.folder) as loop:
-        await host.owner(volume_pool_device=loop)
+        await host.primary(volume_pool_device=loop)
         host.unmount()
         assert Contents(epoch=1) == await host.pool(volume_pool_device=loop).contents(GROUP)
         host.unmount()
@@ -395,27 +395,27 @@ async def test_a_folder_on_btrfs_needs_no_file(host):
         sh("mkfs.btrfs", "--quiet", loop)
         sh("mount", "--mkdir", loop, str(host.folder / "own"))
         there = {"volume_pool_dir": str(host.folder / "own/pools")}
-        owner, standby = await host.owner(**there), host.pool("b", **there)
-        await copy(owner, standby, "1-1-0")
+        primary, standby = await host.primary(**there), host.pool("b", **there)
+        await copy(primary, standby, "1-1-0")
         host.shell("echo x > /data/x", remove=True)
-        await copy(owner, standby, "1-2-0", "1-1-0")
-        assert [owner.root] == list(owner.root.parent.iterdir())
+        await copy(primary, standby, "1-2-0", "1-1-0")
+        assert [primary.root] == list(primary.root.parent.iterdir())
         assert {"1-1-0", "1-2-0"} == (await standby.contents(GROUP)).snapshots
 
 
 async def test_subvolumes_in_a_volume_stop_the_copies_loudly_and_are_never_deleted(host):
-    pool, standbys = await host.owner(), (Standby(node_id="b"),)
-    row = VolumeGroup(id=GROUP, names=(host.name,), owner="a", is_ready=True, standbys=standbys)
-    owner, inner = Owner("a", pool, lambda: {GROUP: row}, int), str(host.data(pool) / "inner")
+    pool, standbys = await host.primary(), (Standby(node_id="b"),)
+    row = VolumeGroup(id=GROUP, names=(host.name,), primary="a", is_ready=True, standbys=standbys)
+    primary, inner = Primaries("a", pool, lambda: {GROUP: row}, int), str(host.data(pool) / "inner")
     poll = {"node_id": "b", "sets": {GROUP: {"revision": 1, "snapshots": []}}}
-    await owner.work(row)
+    await primary.work(row)
     sh("btrfs", "subvolume", "create", inner)
-    assert {} == (await owner.answer_poll(SimpleNamespace(body=poll))).body
+    assert {} == (await primary.answer_poll(SimpleNamespace(body=poll))).body
     with pytest.raises(Conflict, match="subvolumes"):
-        await owner.work(row)
+        await primary.work(row)
     sh("btrfs", "subvolume", "delete", inner)
-    assert GROUP in (await owner.answer_poll(SimpleNamespace(body=poll))).body
-    assert await owner.work(row) is None
+    assert GROUP in (await primary.answer_poll(SimpleNamespace(body=poll))).body
+    assert await primary.work(row) is None
     sh("btrfs", "subvolume", "create", inner)
     await pool.retire(GROUP, keeps=False)
     assert list(pool.root.glob("asides/*/volumes/*/inner"))
@@ -425,7 +425,7 @@ async def test_subvolumes_in_a_volume_stop_the_copies_loudly_and_are_never_delet
 
 
 async def test_the_sweep_spares_the_snapshot_of_a_backup_that_begins_meanwhile(host, monkeypatch):
-    pool = await host.owner()
+    pool = await host.primary()
     for name in ("0-earlier", f"backup-{GROUP}"):
         (pool.root / "trash" / name).mkdir()
     destroy, snapshots = pool._destroy, []
@@ -442,18 +442,18 @@ async def test_the_sweep_spares_the_snapshot_of_a_backup_that_begins_meanwhile(h
 
 
 async def test_a_volume_that_has_left_its_volume_group_does_not_return_with_a_snapshot(host):
-    pool, kept = await host.owner(), KeptSnapshot(name="kept-1-1", names=(host.name, "left"))
+    pool, kept = await host.primary(), KeptSnapshot(name="kept-1-1", names=(host.name, "left"))
     host.data(pool).with_name("left").mkdir()
     await pool.snapshot(GROUP, kept.name)
     row = VolumeGroup(
-        id=GROUP, names=(host.name,), owner="a", epoch=2, base=kept.name, kept=(kept,)
+        id=GROUP, names=(host.name,), primary="a", epoch=2, base=kept.name, kept=(kept,)
     )
-    await Owner("a", pool, dict, int).work(row)
+    await Primaries("a", pool, dict, int).work(row)
     assert [host.data(pool)] == list(host.data(pool).parent.iterdir())
 
 
 async def test_no_snapshot_has_a_part_of_the_files_that_fill_a_volume(host):
-    pool, engine = await host.owner(), Engine("", 1)
+    pool, engine = await host.primary(), Engine("", 1)
     archive = tar_of({f"{ARCHIVE_ROOT}/{name}": bytes(MIB) for name in "ab"})
 
     def pieces():
@@ -469,16 +469,18 @@ async def test_no_snapshot_has_a_part_of_the_files_that_fill_a_volume(host):
 
 
 async def test_a_volume_passes_from_one_volume_group_to_another_across_a_reboot(host):
-    pool = await host.owner()
+    pool = await host.primary()
     fill(host.data(pool))
     before = facts_of(host.data(pool))
     leaving = {host.name: Change.RELEASE}
-    row = VolumeGroup(id=GROUP, names=(), owner="a", changes=leaving, revision=2, started_epoch=1)
-    await Owner("a", pool, dict, int).work(row)
+    row = VolumeGroup(id=GROUP, names=(), primary="a", changes=leaving, revision=2, started_epoch=1)
+    await Primaries("a", pool, dict, int).work(row)
     await pool.retire(GROUP, keeps=False)
     host.unmount()
     pool = host.pool()
-    row = VolumeGroup(id="other", names=(host.name,), owner="a", changes={host.name: Change.ADOPT})
-    await Owner("a", pool, dict, int).work(row)
+    row = VolumeGroup(
+        id="other", names=(host.name,), primary="a", changes={host.name: Change.ADOPT}
+    )
+    await Primaries("a", pool, dict, int).work(row)
     folder = Path(host.volume()["Options"]["device"])
     assert ("other", before) == (folder.parents[2].name, facts_of(folder))

@@ -19,7 +19,7 @@ ADDRESSES = {A: "127.0.0.2", B: "127.0.0.3", STRANGER: "127.0.0.4"}
 
 def volume_groups_of(*nodes: KeyPair) -> list[GroupAssignment]:
     peers = tuple(GroupPeer(public_key=one.public, address=ADDRESSES[one]) for one in nodes)
-    return [GroupAssignment(row=VolumeGroup(id="s", names=("v",), owner=A.id), peers=peers)]
+    return [GroupAssignment(row=VolumeGroup(id="s", names=("v",), primary=A.id), peers=peers)]
 
 
 class End:

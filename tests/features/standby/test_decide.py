@@ -16,7 +16,7 @@ from meshswarm.model.standby import (
 from meshswarm.model.standby_messages import Listing
 
 ROW = VolumeGroup(
-    id="s", names=("data",), owner=NodeId("a"), epoch=2, started_epoch=2, revision=2, base="1-5-0"
+    id="s", names=("data",), primary=NodeId("a"), epoch=2, started_epoch=2, revision=2, base="1-5-0"
 )
 KEEPING = evolve(ROW, kept=(KeptSnapshot(name="kept-1-0"), KeptSnapshot(name="kept-2-0")))
 

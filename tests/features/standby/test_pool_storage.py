@@ -44,7 +44,7 @@ async def test_a_kernel_without_btrfs_is_named_before_a_package(lacking, monkeyp
 
 @pytest.mark.docker
 async def test_on_zfs_a_new_pool_needs_a_zvol_and_an_old_one_is_left_sparse(host, monkeypatch):
-    old = await host.owner(volume_pool_max_bytes=0)
+    old = await host.primary(volume_pool_max_bytes=0)
     await old._grow(0)
     file = old.root.with_name("pool.img")
     sh("fstrim", str(old.root))
@@ -63,7 +63,7 @@ def is_sparse(file):
 
 @pytest.mark.docker
 async def test_a_write_takes_its_room_whether_it_is_cached_written_back_or_committed(host):
-    pool = await host.owner()
+    pool = await host.primary()
 
     async def free_mib():
         await pool._grow(0)
@@ -82,7 +82,7 @@ async def test_a_write_takes_its_room_whether_it_is_cached_written_back_or_commi
 @pytest.mark.docker
 @pytest.mark.parametrize("has_rebooted", [False, True])
 async def test_a_restored_cluster_leaves_the_pool_of_the_old_one_as_it_is(host, has_rebooted):
-    old = await host.owner()
+    old = await host.primary()
     (host.data(old) / "rows").write_text("newer than the backup")
     if has_rebooted:
         host.unmount()

@@ -24,7 +24,7 @@ from meshswarm.model.registry import NeededImage
 from meshswarm.model.standby import Stream, VolumeGroup
 from tests.support.managers import until
 
-ROW = VolumeGroup(id="set", revision=2, names=("data",), owner="other")
+ROW = VolumeGroup(id="set", revision=2, names=("data",), primary="other")
 
 
 def server(system_id):
@@ -109,7 +109,7 @@ async def test_the_next_process_puts_a_complete_new_copy_in_place(node, names):
 
 
 @pytest.mark.parametrize(("sync", "asides"), [(None, 1), ("third", 0)])
-async def test_a_dropped_owner_keeps_its_data_aside_unless_another_copy_exists(
+async def test_a_dropped_primary_keeps_its_data_aside_unless_another_copy_exists(
     node, monkeypatch, sync, asides
 ):
     live, copy = (node.pool.folder(ROW.id, name) for name in ("live", "copy"))

@@ -12,7 +12,7 @@ from meshswarm.model.standby import Standby, Takeover, TakeoverKind, VolumeGroup
 
 A, B, C = map(NodeId, "abc")
 ROW = VolumeGroup(
-    id="s", names=("data",), owner=A, standbys=(Standby(node_id=B), Standby(node_id=C))
+    id="s", names=("data",), primary=A, standbys=(Standby(node_id=B), Standby(node_id=C))
 )
 
 
@@ -35,9 +35,9 @@ class Side:
             other.on_message(self.me, data)
 
 
-def _exchange(owner: Side, standby: Side) -> None:
-    owner.tell(standby)
-    standby.tell(owner)
+def _exchange(primary: Side, standby: Side) -> None:
+    primary.tell(standby)
+    standby.tell(primary)
 
 
 def test_the_lease_begins_with_the_last_question_that_all_standbys_have_answered() -> None:
@@ -68,7 +68,7 @@ def test_a_promise_binds_for_longer_than_the_lease_and_so_does_a_restart() -> No
     [
         {"takeover": Takeover(number=1, kind=TakeoverKind.LOST)},
         {"epoch": 2},
-        {"owner": C},
+        {"primary": C},
         {"standbys": ()},
     ],
     ids=lambda saved: min(saved),
@@ -89,7 +89,7 @@ def test_an_answer_to_an_earlier_process_renews_nothing() -> None:
     assert ({"s": 1_000}, {}) == (a.promises.renewed_ms, later.promises.renewed_ms)
 
 
-def test_an_owner_without_a_standby_renews_its_lease_itself() -> None:
+def test_a_primary_without_a_standby_renews_its_lease_itself() -> None:
     a = Side(A, evolve(ROW, standbys=()))
     a.promises.ask()
     assert ({"s": 1_000}, []) == (a.promises.renewed_ms, a.sent)

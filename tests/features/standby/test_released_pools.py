@@ -1,4 +1,4 @@
-"""The volume pools since release 0.4 are used as they are, by the owner and by its standby.
+"""The volume pools since release 0.4 are used as they are, by the primary and by its standby.
 
 `tests/cluster/test_released_data.py` says what the pools hold, and how they were made.
 """
@@ -15,8 +15,8 @@ import pytest
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.features.standby.agent.btrfs.asides import Asides
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
-from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.pool import Contents
+from meshswarm.features.standby.agent.primaries import Primaries
 from meshswarm.model.node import NodeRole
 from tests.support.released_data import last_state, owner_of, unpack_volumes
 from tests.support.volume_files import facts_of
@@ -31,7 +31,7 @@ COPIED = {"0.4": "3-7-1798450655066", "0.5": "3-6-1799099847589", "0.6": "2-4-17
 
 @pytest.fixture
 def released(release, tmp_path):
-    """Yield the group's row, the pools of its owner and its standby, and the engine's client."""
+    """Yield the group's row, the pools of its primary and its standby, and the engine's client."""
     unpack_volumes(release, tmp_path, "pools", "files")
     rows = asyncio.run(last_state(release, tmp_path / "data")).volume_sets.values()
     (row,) = (one for one in rows if VOLUME in one.names)
@@ -49,7 +49,7 @@ def released(release, tmp_path):
         )
         return BtrfsPool(settings, me, lambda _: {}, None, lambda: None)
 
-    pools = pool_of(row.owner), pool_of(row.standbys[0].node_id)
+    pools = pool_of(row.primary), pool_of(row.standbys[0].node_id)
     with closing(docker.from_env(use_context=False)) as engine:
         yield row, *pools, engine
         with suppress(docker.errors.NotFound):
@@ -83,8 +83,8 @@ async def test_both_pools_open_whole_and_go_on_with_differences(released, copied
     (aside,) = (await Asides(primary).listed(SimpleNamespace())).body
     assert written["aside"] == facts_of(primary.root / "asides" / aside["id"] / "volumes" / VOLUME)
 
-    owner = Owner(row.owner, primary, lambda: {row.id: row}, int)
-    assert await owner.work(row) is None, "the owner has nothing to change or to report"
+    primaries = Primaries(row.primary, primary, lambda: {row.id: row}, int)
+    assert await primaries.work(row) is None, "the primary has nothing to change or to report"
     assert written[VOLUME] == facts_of(shown_by(engine))
     assert "shop" == engine.volumes.get(VOLUME).attrs["Labels"]["team"]
 
@@ -92,7 +92,7 @@ async def test_both_pools_open_whole_and_go_on_with_differences(released, copied
     latest = facts_of(shown_by(engine))
     holding = {"revision": row.revision, "snapshots": sorted(snapshots)}
     poll = {"node_id": row.standbys[0].node_id, "sets": {row.id: holding}}
-    newest = (await owner.answer_poll(SimpleNamespace(body=poll))).body[row.id]["newest"]
+    newest = (await primaries.answer_poll(SimpleNamespace(body=poll))).body[row.id]["newest"]
     async with primary.sending(row.id, newest, copied) as pieces:
         difference = b"".join([piece async for piece in pieces])
     assert len(difference) < 2_000, "the volume has at least 20,000 bytes"

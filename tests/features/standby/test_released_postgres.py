@@ -79,7 +79,7 @@ def rows_up_to(last):
 
 
 async def test_the_primary_starts_with_all_rows(kept):
-    row, (servers, _) = kept.row, servers_of(kept, kept.row.owner)
+    row, (servers, _) = kept.row, servers_of(kept, kept.row.primary)
     with closing(servers.containers.engine):
         assert Contents(epoch=row.epoch) == await servers.contents(row.id)
         await servers.attach(row.id, VOLUME, adopts=False, must_exist=True)

@@ -20,7 +20,7 @@ from meshswarm.store.topics.backups import AdvanceRestore
 from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
 from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
 from tests.features.backup.test_decisions import World
-from tests.support.standby_world import A, B, C, StandbyWorld, owner_report, stateful
+from tests.support.standby_world import A, B, C, StandbyWorld, primary_report, stateful
 
 
 def switched_with(*labels):
@@ -48,7 +48,7 @@ async def test_only_the_snapshots_that_the_new_primary_lacks_are_retained():
     with pytest.raises(Unavailable, match="has yet to report"):
         await drop(world.row, names)
     world.do(DropSnapshot(id=world.row.id, name=names[1]))
-    world.do(owner_report(world.row, kept=(names[2],)))
+    world.do(primary_report(world.row, kept=(names[2],)))
 
     key = world.row.id
     assert ["copied"] == [kept.label for kept in world.row.kept]
@@ -111,7 +111,7 @@ def test_snapshots_that_are_not_on_record_stay_unless_the_primary_has_ended_the_
 
 def test_the_volume_of_a_removed_service_joins_the_next_group(restored):
     row = groups_by_volume(restored.view)["db_data"]
-    assert (C.id, ("db_data", "old_data")) == (row.owner, row.names)
+    assert (C.id, ("db_data", "old_data")) == (row.primary, row.names)
 
 
 def test_retained_data_keeps_its_reason_after_its_group_is_gone(restored):

@@ -12,8 +12,8 @@ from meshswarm.model.standby import BEHIND_MS, CopyState, Standby, Switch, Takeo
 from meshswarm.model.standby_messages import Listing
 
 
-async def test_a_first_copy_whose_owner_never_answers_gets_an_obstacle():
-    row = VolumeGroup(id="s", names=("data",), owner="a", standbys=(Standby(node_id="b"),))
+async def test_a_first_copy_whose_primary_never_answers_gets_an_obstacle():
+    row = VolumeGroup(id="s", names=("data",), primary="a", standbys=(Standby(node_id="b"),))
     pool, clock = AsyncMock(), SimpleNamespace(ms=0)
     pool.contents.return_value = SimpleNamespace(epoch=None, snapshots=frozenset())
     reach = AsyncMock(side_effect=Unavailable("no connection"))
@@ -28,7 +28,7 @@ async def test_a_first_copy_whose_owner_never_answers_gets_an_obstacle():
 
 async def test_a_copy_falls_behind_during_a_long_fetch():
     in_sync = Standby(node_id="b", state=CopyState.WHOLE)
-    row = VolumeGroup(id="s", names=("data",), owner="a", standbys=(in_sync,))
+    row = VolumeGroup(id="s", names=("data",), primary="a", standbys=(in_sync,))
     pool, link, clock = AsyncMock(), AsyncMock(), SimpleNamespace(ms=0)
     pool.contents.return_value = SimpleNamespace(epoch=None, snapshots=frozenset({"1-1-0"}))
     pool.facts.low_space = ""
@@ -49,7 +49,7 @@ async def test_a_lost_primary_has_no_copy_while_its_retained_data_is_newer(retai
     row = VolumeGroup(
         id="s",
         names=("data",),
-        owner="b",
+        primary="b",
         standbys=(Standby(node_id="a"),),
         epoch=2,
         revision=2,

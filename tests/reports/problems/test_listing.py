@@ -95,7 +95,7 @@ def test_every_report_gives_the_code_and_puts_the_cause_first():
 def test_a_copy_that_the_only_manager_could_not_promote_is_a_problem():
     world = StandbyWorld(A, evolve(B, role=NodeRole.WORKER), evolve(C, role=NodeRole.WORKER))
     world.deploy(stateful("db", "data"))
-    assert A.id == exempt(world).row.owner
+    assert A.id == exempt(world).row.primary
     (problem,) = (one for one in problems_in(world.view, world.now_ms) if one.is_trouble)
     assert Code.STANDBY_WEAK is problem.code
     assert problem.text.endswith("its vote; use three managers, of which one may be a witness")
@@ -247,7 +247,7 @@ def test_each_takeover_of_a_day_has_its_own_loss():
     world.deploy(evolve(stateful("db", "data"), stack="shop"))
     for _ in range(2):
         primary, standby = (
-            world.view.nodes[one] for one in (world.row.owner, world.row.standbys[0].node_id)
+            world.view.nodes[one] for one in (world.row.primary, world.row.standbys[0].node_id)
         )
         world.kill(primary)
         world.wait(15_000)

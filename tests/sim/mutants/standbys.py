@@ -11,7 +11,7 @@ from meshswarm.agent.fence.interface import Leased
 from meshswarm.control.standby import takeovers
 from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.keeper import GroupKeeper
-from meshswarm.features.standby.agent.owner import Owner
+from meshswarm.features.standby.agent.primaries import Primaries
 from meshswarm.features.standby.agent.promises import Promises, Question
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.standby import Offer, VolumeGroup, order_of
@@ -35,13 +35,13 @@ def offers_while_bound(patch: pytest.MonkeyPatch) -> None:
 
 
 def goes_on_promising(patch: pytest.MonkeyPatch) -> None:
-    """A standby still answers the owner during a takeover, and counts from its beginning."""
+    """A standby still answers the primary during a takeover, and counts from its beginning."""
     right = Promises._promise
 
-    def promise(me: Promises, owner: NodeId, question: Question, rows: list[VolumeGroup]) -> None:
-        right(me, owner, question, rows)
+    def promise(me: Promises, primary: NodeId, question: Question, rows: list[VolumeGroup]) -> None:
+        right(me, primary, question, rows)
         if epochs := {row.id: row.epoch for row in rows if row.is_lost}:
-            me._send(owner, evolve(question, epochs=epochs, is_answer=True))
+            me._send(primary, evolve(question, epochs=epochs, is_answer=True))
 
     patch.setattr(Promises, "_promise", promise)
 
@@ -59,14 +59,14 @@ def has_no_fence(patch: pytest.MonkeyPatch) -> None:
 
 def moves_before_the_last_snapshot(patch: pytest.MonkeyPatch) -> None:
     """A planned takeover ends with a snapshot from before the tasks have stopped."""
-    right = Owner._last_snapshot
+    right = Primaries._last_snapshot
 
-    async def last_snapshot(owner: Owner, row: VolumeGroup) -> tuple[int, str]:
-        have = (await owner._pool.contents(row.id)).snapshots
-        number, name = await right(owner, row)
+    async def last_snapshot(primary: Primaries, row: VolumeGroup) -> tuple[int, str]:
+        have = (await primary._pool.contents(row.id)).snapshots
+        number, name = await right(primary, row)
         return number, name and decide.newest_copy(row, have - {name})
 
-    patch.setattr(Owner, "_last_snapshot", last_snapshot)
+    patch.setattr(Primaries, "_last_snapshot", last_snapshot)
 
 
 def prefers_the_older_copy(patch: pytest.MonkeyPatch) -> None:
@@ -80,12 +80,13 @@ def prefers_the_older_copy(patch: pytest.MonkeyPatch) -> None:
 
 
 def understates_the_loss(patch: pytest.MonkeyPatch) -> None:
-    """The loss is counted only until the owner's last sign of life, although its lease ran on."""
+    """The loss is counted only until the primary's last sign of life, although its lease ran on."""
     patch.setattr(takeovers, "_unheard_ms", lambda *_: 0)
 
 
 def believes_the_disk(patch: pytest.MonkeyPatch) -> None:
-    """A former owner lowers the loss to the writes that it finds on its disk after a power cut."""
+    """A former primary lowers the loss to the writes that it finds on its disk after a power
+    cut."""
     right_report, right_record = GroupKeeper._last_write, handlers._on_record
 
     def on_record(view: View, before: VolumeGroup, after: VolumeGroup) -> VolumeGroup:
@@ -107,7 +108,8 @@ def believes_the_disk(patch: pytest.MonkeyPatch) -> None:
 
 
 def renews_while_seized(patch: pytest.MonkeyPatch) -> None:
-    """A sick owner reports its tasks as fenced, but the leader's word still renews their leases."""
+    """A sick primary reports its tasks as fenced, but the leader's word still renews their
+    leases."""
     patch.setattr(GroupKeeper, "is_given_up", lambda keeper, group_id: False)
 
 
@@ -117,7 +119,7 @@ def drops_the_deputy(patch: pytest.MonkeyPatch) -> None:
 
 
 def begins_empty(patch: pytest.MonkeyPatch) -> None:
-    """A new owner begins with empty volumes instead of its copy."""
+    """A new primary begins with empty volumes instead of its copy."""
     right = SimPool.begin
 
     async def begin(pool: SimPool, group_id: str, epoch: int, base: str | None) -> None:
@@ -130,7 +132,7 @@ def begins_empty(patch: pytest.MonkeyPatch) -> None:
 
 
 def keeps_nothing_aside(patch: pytest.MonkeyPatch) -> None:
-    """A former owner deletes the writes that no other node has."""
+    """A former primary deletes the writes that no other node has."""
     right = SimPool.retire
     patch.setattr(
         SimPool, "retire", lambda pool, group_id, keeps: right(pool, group_id, keeps=False)

@@ -15,7 +15,7 @@ def _change_steps(patch, change):
 
 
 def names_before_waiting(patch):
-    """The owner reports a close standby before the server waits for it."""
+    """The primary reports a close standby before the server waits for it."""
 
     def change(step, row, waiting):
         if not isinstance(step, Waiting) or step.round != waiting.round:
@@ -87,7 +87,7 @@ def discards_while_counted(patch):
 
 
 def inherits_another_history(patch):
-    """A former owner follows although it has writes that the new one never got."""
+    """A former primary follows although it has writes that the new one never got."""
     right = SimFollower.inherit
 
     async def inherit(follower, row, source):

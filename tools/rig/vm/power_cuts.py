@@ -118,7 +118,7 @@ def cut_both() -> None:
     with _writer(primary).writing() as writer:
         _more_writes(writer)
         _cut(*MACHINES)
-    wait_until(_lost_owner, f"{primary.name} is down")
+    wait_until(_lost_primary, f"{primary.name} is down")
     start(*MACHINES)
     _check_rows(primary, before, writer, until_s=time.monotonic())
     expect(_volume_group().epoch, epoch)
@@ -133,7 +133,7 @@ def cut_primary() -> None:
         _more_writes(writer, 5)
         expect(_volume_group().epoch, epoch)  # or the primary has stalled, and is the standby now
         cut_s = _cut(primary)
-    takeover = wait_until(_lost_owner, f"{primary.name} is down")
+    takeover = wait_until(_lost_primary, f"{primary.name} is down")
     switch = wait_until(
         lambda: _volume_group().last_switch if _volume_group().epoch > epoch else None, "a takeover"
     )
@@ -156,7 +156,7 @@ def cut_stream() -> None:
         with _writer(primary).writing() as writer:
             _more_writes(writer)
             _cut(*MACHINES)
-        wait_until(_lost_owner, f"{primary.name} is down")
+        wait_until(_lost_primary, f"{primary.name} is down")
         if _volume_group().stream.sync is not None:
             break
         report("the copy was not synchronous at this cut")
@@ -278,7 +278,7 @@ def _volume_group() -> VolumeGroup:
     return row
 
 
-def _lost_owner() -> Takeover | None:
+def _lost_primary() -> Takeover | None:
     row = _volume_group()
     return row.takeover if row.is_lost else None
 
@@ -293,8 +293,8 @@ def protected() -> tuple[Machine, Machine]:
 
     start(*MACHINES)
     wait_until(is_whole, "the standby has a whole copy")
-    owner = _view().nodes[_volume_group().owner].name
-    primary, second = sorted(MACHINES, key=lambda one: one.name != owner)
+    name = _view().nodes[_volume_group().primary].name
+    primary, second = sorted(MACHINES, key=lambda one: one.name != name)
     return primary, second
 
 

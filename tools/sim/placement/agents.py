@@ -16,7 +16,7 @@ from meshswarm.store.lookups.volume_transfers import specs_moved_by, tasks_using
 from meshswarm.store.topics.standby import (
     GroupReport,
     ReportDropped,
-    ReportOwner,
+    ReportPrimary,
     ReportStandby,
     ReportStartCheck,
     ReportSync,
@@ -116,7 +116,7 @@ class Agents:
         yield from (ReportDropped(id=row.id, node_id=one) for one in row.dropped)
         yield from self._start_checks(row)
         takeover, last = row.takeover, snapshot_name(row.revision, 1, 0)
-        report = ReportOwner(id=row.id, node_id=row.owner, revision=row.revision)
+        report = ReportPrimary(id=row.id, node_id=row.primary, revision=row.revision)
         if takeover and takeover.is_stopped and not takeover.snapshot and not row.is_lost:
             yield evolve(report, takeover=takeover.number, snapshot=last)
         elif not row.is_ready and not row.is_ended and not self._is_used(row, *row.changes):
@@ -135,7 +135,7 @@ class Agents:
                 yield ReportStartCheck(id=row.id, node_id=node_id, obstacle=obstacle)
 
     def _is_used(self, row: VolumeGroup, *names: str) -> bool:
-        users = tasks_using(self._cluster.view, row.owner, names)
+        users = tasks_using(self._cluster.view, row.primary, names)
         return any(task.status.state is TaskState.RUNNING for task in users)
 
     def _of_standby(self, row: VolumeGroup, one: Standby, last: str) -> Iterator[ReportStandby]:
@@ -150,7 +150,7 @@ class Agents:
             if is_free and one.offer is None and not is_copying:
                 report = evolve(report, age_ms=silent_ms, silent_ms=silent_ms)
                 yield evolve(report, takeover=takeover.number, snapshot=last)
-        elif row.owner in off or not row.is_ready:
+        elif row.primary in off or not row.is_ready:
             return
         elif takeover and takeover.target == one.node_id and takeover.snapshot and not one.offer:
             yield evolve(report, takeover=takeover.number, snapshot=takeover.snapshot)
@@ -168,7 +168,7 @@ class Agents:
         able = [one for one in complete if one not in off]
         sync = next((one for one in (stream.heir, stream.sync, *able) if one in able), None)
         if sync != stream.sync:
-            yield ReportSync(id=row.id, node_id=row.owner, round=stream.round, sync=sync)
+            yield ReportSync(id=row.id, node_id=row.primary, round=stream.round, sync=sync)
 
     # --- transfers ------------------------------------------------------------------------------
 

@@ -110,6 +110,6 @@ class Cluster:
 
     def holder_of(self, volume: str) -> NodeId | None:
         """Return the node that has the volume's data; None if no task has used it."""
-        owners = [row.owner for row in self.view.volume_sets.values() if volume in row.names]
+        primaries = [row.primary for row in self.view.volume_sets.values() if volume in row.names]
         places = (places_of(row).get(volume) for row in self.view.held_volumes.values())
-        return min(owners or filter(None, places), default=None)
+        return min(primaries or filter(None, places), default=None)

@@ -36,7 +36,7 @@ def overcommitted(cluster: Cluster) -> Iterator[str]:
 class Promise:
     """The report that a copy can take over."""
 
-    owner: NodeId
+    primary: NodeId
     services: tuple[str, ...]
     """The volume group's services that run."""
     standbys: dict[NodeId, list[Need]]
@@ -47,17 +47,17 @@ def promises(cluster: Cluster) -> Iterator[Promise]:
     """Yield a promise for each group with a copy in sync, of which `status` reports no problem."""
     view, running = cluster.view, cluster.running()
     for row in sorted_groups(view):
-        there = {task.service_name for task in running if task.node_id == row.owner}
+        there = {task.service_name for task in running if task.node_id == row.primary}
         services = tuple(name for name in row.services if name in there)
         whole = [one.node_id for one in row.standbys if one.state is CopyState.WHOLE]
         found = (one for name in services for one in findings(view, cluster.now_ms, name))
         if services and whole and not any(one.is_trouble and not one.is_loss for one in found):
             standbys = {node_id: needs_on(view, node_id) for node_id in whole}
-            yield Promise(owner=row.owner, services=services, standbys=standbys)
+            yield Promise(primary=row.primary, services=services, standbys=standbys)
 
 
 def broken(cluster: Cluster, apps: Apps, promise: Promise) -> Iterator[str]:
-    """Yield a sentence if the loss of the owner, and nothing else, has left a service down."""
+    """Yield a sentence if the loss of the primary, and nothing else, has left a service down."""
     running = {task.service_name for task in cluster.running()}
     newcomers = [
         need.service
@@ -69,7 +69,9 @@ def broken(cluster: Cluster, apps: Apps, promise: Promise) -> Iterator[str]:
         return
     if down := [name for name in promise.services if name not in running]:
         copy = f"the copy on {' and '.join(promise.standbys)} was reported as able to take over"
-        yield f"{' and '.join(down)} stayed down after the loss of {promise.owner}, although {copy}"
+        yield (
+            f"{' and '.join(down)} stayed down after the loss of {promise.primary}, although {copy}"
+        )
 
 
 def misexplained(cluster: Cluster, *, is_at_rest: bool) -> Iterator[str]:

@@ -105,7 +105,7 @@ class Play:
             self._object(Rule.PLACES, judges.needlessly_waiting(cluster, apps))
             self._try_the_list()
         self._object(Rule.WHY, judges.misexplained(cluster, is_at_rest=self._is_at_rest))
-        for promise in (one for one in promises if one.owner in cluster.off_since):
+        for promise in (one for one in promises if one.primary in cluster.off_since):
             self.counts["promised takeovers"] += 1
             self._object(Rule.TAKES_OVER, judges.broken(cluster, apps, promise))
 
@@ -188,7 +188,7 @@ def _state_of(cluster: Cluster) -> str:
     for row in sorted_groups(cluster.view):
         copies = "".join(f", {x.node_id} {row.state_in_words(x)}" for x in row.standbys)
         takeover = f", {row.takeover.kind.value} takeover" if row.takeover else ""
-        parts.append(f"{'+'.join(row.names)} on {row.owner}{copies}{takeover}")
+        parts.append(f"{'+'.join(row.names)} on {row.primary}{copies}{takeover}")
     parts += (f"{x.kind.value} of {x.names[0]} {x.phase.value}" for x in unfinished(cluster.view))
     return "; ".join(parts)
 

@@ -148,7 +148,7 @@ class Stays:
         is_able &= not row.policy.streams or row.stream.sync == node_id
         if (
             not is_able
-            or right.node_id != row.owner
+            or right.node_id != row.primary
             or not self._fits(right, node_id, present[node_id])
         ):
             return None

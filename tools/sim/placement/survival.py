@@ -27,9 +27,11 @@ def misjudged(cluster: Cluster, apps: Apps, copy_s: int, counts: Counter[str]) -
             for host in (one for one in cluster.hosts if one not in cluster.off_since):
                 found = _after_cut(Trial(cluster, copy_s), host, names, verdict)
                 yield from (f"{verdict.sentence}; but without {host}, {text}" for text in found)
-        owners = {cluster.holder_of(one.volume) for one in own if one.standby == "joint"} - {None}
+        primaries = {cluster.holder_of(one.volume) for one in own if one.standby == "joint"} - {
+            None
+        }
         is_told = any(one.code is Gap.DIFFERENT_MOMENTS for one in verdict.exceptions)
-        if verdict.survives and len(owners) > 1 and not is_told:
+        if verdict.survives and len(primaries) > 1 and not is_told:
             yield f"{verdict.sentence}; but its data comes from different moments"
 
 

@@ -32,16 +32,16 @@ def unserved(cluster: Cluster, apps: Apps) -> list[str]:
 def unprotected(cluster: Cluster, apps: Apps, copy_s: int) -> Iterator[str]:
     """Cut the power of each primary in a trial, and yield the services that do not return."""
     protected = [one for one in apps.values() if one.standby and one.replicas]
-    for owner in sorted({x for one in protected if (x := cluster.holder_of(one.volume))}):
-        names = {one.name for one in protected if cluster.holder_of(one.volume) == owner}
+    for primary in sorted({x for one in protected if (x := cluster.holder_of(one.volume))}):
+        names = {one.name for one in protected if cluster.holder_of(one.volume) == primary}
         trial = Trial(cluster, copy_s)
-        trial.cluster.off_since[owner] = cluster.now_ms
+        trial.cluster.off_since[primary] = cluster.now_ms
         if trial.reaches(partial(_run, trial.cluster, names)):
             continue
         moved = {x.service_name for x in trial.cluster.running() if x.id not in cluster.view.tasks}
         for name in sorted(names.intersection(unserved(trial.cluster, apps))):
             if not any(may_outrank(apps, other, name) for other in moved):
-                yield f"all is well, but {name} would stay down after the loss of {owner}"
+                yield f"all is well, but {name} would stay down after the loss of {primary}"
 
 
 def _run(cluster: Cluster, names: set[str]) -> bool:

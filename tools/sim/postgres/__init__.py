@@ -1,1 +1,1 @@
-"""The world with `standby: postgres`: production's owners and standbys on a model of the WAL."""
+"""The world with `standby: postgres`: production's primaries and standbys on a model of the WAL."""

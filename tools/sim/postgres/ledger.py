@@ -25,7 +25,7 @@ class StreamLedger(Ledger):
         hosts = [host for host in self._hosts.values() if host.answering()]
         row = groups_by_volume(self.view).get(VOLUME)
         for host in hosts:
-            if host.id != (other := row.owner if row else hosts[0].id):
+            if host.id != (other := row.primary if row else hosts[0].id):
                 raise Violation(f"two copies of {VOLUME} can answer: on {host.id} and {other}")
             if not self.has_all(host.storage.place_of(VOLUME).setdefault(VOLUME, ())):
                 raise Violation(f"{host.id} answers without confirmed commits")
@@ -54,12 +54,12 @@ class StreamLedger(Ledger):
     def _switched(self, old: VolumeGroup, new: VolumeGroup, switch: Switch) -> None:
         is_accepted = old.takeover is not None and old.takeover.is_accepted and switch.lost_ms != 0
         self._trace.log(f"takeover ({'accepted' if is_accepted else switch.kind.value})", new.title)
-        if self._hosts[old.owner].answering():
-            raise Violation(f"two copies of {VOLUME} can answer: {old.owner} is not fenced")
-        writes = self._snapshot(new.owner, new, new.base)[VOLUME]
+        if self._hosts[old.primary].answering():
+            raise Violation(f"two copies of {VOLUME} can answer: {old.primary} is not fenced")
+        writes = self._snapshot(new.primary, new, new.base)[VOLUME]
         if not self.has_all(writes):
             if not is_accepted:
-                raise Violation(f"{new.owner} takes over without confirmed commits")
+                raise Violation(f"{new.primary} takes over without confirmed commits")
             self.confirmed[VOLUME] = writes
 
     def unsettled(self) -> Iterator[str]:

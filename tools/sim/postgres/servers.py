@@ -236,7 +236,7 @@ class SimFollower:
             servers._snapshots(row.id).clear()
         await servers.loop.sleep(servers.rng.randrange(COPY_MS))
         await servers._work()
-        server = servers.hosts[row.owner].server()
+        server = servers.hosts[row.primary].server()
         if server is None or source.task is None or server.task_id != source.task.id:
             raise Unavailable("the server has ended")
         self._put(copy_name(row), server.live.data[VOLUME])

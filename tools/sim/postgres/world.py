@@ -100,7 +100,7 @@ class StreamUser(StandbyUser):
 
 
 class StreamFaults(StandbyFaults):
-    """Faults that hit the standby as often as the owner."""
+    """Faults that hit the standby as often as the primary."""
 
     _world: StreamWorld
     BLIP_MS, STOP_MS = 3_000, RESTART_MS // 2

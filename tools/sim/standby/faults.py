@@ -95,11 +95,11 @@ class StandbyFaults:
             await self._loop.sleep(HEALING_MS + rng.randrange(2_000))
 
     def _victim(self) -> StandbyHost:
-        """Return a host, most often the owner of a volume group."""
-        owners = [row.owner for row in sorted_groups(self._world.ledger.view)]
-        is_aimed = owners and self._rng.random() < 0.8
+        """Return a host, most often the primary of a volume group."""
+        primaries = [row.primary for row in sorted_groups(self._world.ledger.view)]
+        is_aimed = primaries and self._rng.random() < 0.8
         return self._world.standby_hosts[
-            self._rng.choice(owners if is_aimed else [*self._world.hosts])
+            self._rng.choice(primaries if is_aimed else [*self._world.hosts])
         ]
 
     async def _make(self, fault: Fault, host: StandbyHost, lasts_ms: int) -> None:

@@ -25,7 +25,7 @@ class GrowingWorld(StandbyWorld):
 
 
 class GrowthFaults(StandbyFaults):
-    """Strikes the owner before it has a standby, and again as soon as the first copy exists."""
+    """Strikes the primary before it has a standby, and again as soon as the first copy exists."""
 
     async def _gently(self) -> None:
         """Without a standby, no fault of a node or a link may stop a task, however long it is."""
@@ -44,16 +44,16 @@ class GrowthFaults(StandbyFaults):
             await self._make(rng.choice(kinds), self._victim(), rng.randrange(30_000))
         self._victim().fence_fails_until_ms = world.clock.now_ms + rng.choice((0, 8_000))
         self._give_pools()
-        while (owner := self._copied_owner()) is None:
+        while (primary := self._copied_primary()) is None:
             await self._loop.sleep(10)
-        await self._make(rng.choice((self.kill, self.freeze)), owner, 30_000)
+        await self._make(rng.choice((self.kill, self.freeze)), primary, 30_000)
         await super()._harshly()
 
-    def _copied_owner(self) -> StandbyHost | None:
+    def _copied_primary(self) -> StandbyHost | None:
         hosts = self._world.standby_hosts
         for row in sorted_groups(self._world.ledger.view):
             if any(hosts[one.node_id].storage.snapshots.get(row.id) for one in row.standbys):
-                return hosts[row.owner]
+                return hosts[row.primary]
         return None
 
     def _give_pools(self) -> None:
@@ -63,7 +63,8 @@ class GrowthFaults(StandbyFaults):
                 self._describe(host, "")
 
     def calm(self) -> None:
-        """End all faults, and give each host its pool. A group may then leave an unstable owner."""
+        """End all faults, and give each host its pool. A group may then leave an unstable
+        primary."""
         self._world.ledger.is_gentle = False
         self._give_pools()
         super().calm()

@@ -39,7 +39,7 @@ class Ledger(ControlChecker):
         self._asked: dict[tuple[str, str], Data] = {}
         """The confirmed writes at the time when a user asked for each kept snapshot."""
         self._unsynced: Data = {}
-        """The writes that a power cut has taken from an owner that is not back yet."""
+        """The writes that a power cut has taken from a primary that is not back yet."""
         self._spans: dict[tuple[str, int], int] = {}
         """The time between the first and the last lost write, by set and lost epoch."""
         self._given_up: list[tuple[StandbyHost, Live]] = []
@@ -54,7 +54,7 @@ class Ledger(ControlChecker):
         for host in self._hosts.values():
             for name in (name for task in host.answering() for name in host.volumes_of(task)):
                 row, place = groups_by_volume(self.view).get(name), host.storage.place_of(name)
-                other = found.setdefault(name, host).id if row is None else row.owner
+                other = found.setdefault(name, host).id if row is None else row.primary
                 if other != host.id:
                     raise Violation(f"two copies of {name} can answer: on {host.id} and {other}")
                 have, right = place.setdefault(name, ()), self.confirmed.get(name, ())
@@ -70,7 +70,7 @@ class Ledger(ControlChecker):
         """Let a client write to each volume that answers."""
         found = self.check_answering()
         for row in sorted_groups(self.view) if self._unsynced else ():
-            if self._hosts[row.owner].is_up and not row.is_lost:
+            if self._hosts[row.primary].is_up and not row.is_lost:
                 self._unsynced = {x: one for x, one in self._unsynced.items() if x not in row.names}
         for name, host in found.items():
             writes = (*self.confirmed.get(name, ()), now_ms)
@@ -82,12 +82,12 @@ class Ledger(ControlChecker):
         """Forget the writes that a power cut has taken from the present data of a volume group."""
         for row in sorted_groups(self.view):
             live = host.storage.live.get(row.id)
-            if row.owner == host.id and live is not None and live.epoch == row.epoch:
+            if row.primary == host.id and live is not None and live.epoch == row.epoch:
                 for name, writes in live.data.items():
                     gone = self.confirmed.get(name, ())[len(writes) :]
                     self._unsynced[name] = (*gone, *self._unsynced.get(name, ()))
                 self.confirmed |= live.data
-        for asked in self._asked.values():  # the owner may not have taken the snapshot yet
+        for asked in self._asked.values():  # the primary may not have taken the snapshot yet
             asked |= {name: one[: len(self.confirmed[name])] for name, one in asked.items()}
 
     # --- the log ----------------------------------------------------------------------------------
@@ -109,7 +109,7 @@ class Ledger(ControlChecker):
                 self._check_record(new)
 
     def _check_record(self, row: VolumeGroup) -> None:
-        """Check the losses that users are told after their former owners have returned."""
+        """Check the losses that users are told after their former primaries have returned."""
         for one in (one for one in row.history if one.is_measured):
             span_ms, told_ms = self._spans.get((row.id, one.epoch), 0), lost_ms_of(one)
             if span_ms and told_ms is not None:
@@ -120,17 +120,17 @@ class Ledger(ControlChecker):
     def _switched(self, old: VolumeGroup, new: VolumeGroup, switch: Switch) -> None:
         kind = f"{switch.kind.value}, from a sick host" if switch.cause else switch.kind.value
         self._trace.log(f"takeover ({kind})", f"{new.title}: {switch}")
-        source = self._hosts[old.owner]
+        source = self._hosts[old.primary]
         if any(old.volumes.intersection(source.volumes_of(one)) for one in source.answering()):
             raise Violation(f"two copies of {new.title} can answer: {source.id} is not fenced")
-        base = self._snapshot(new.owner, new, new.base)
+        base = self._snapshot(new.primary, new, new.base)
         for name in new.names:
             right = self.confirmed.get(name, ())
             if switch.kind is TakeoverKind.RESTORE:
                 if not _begins(base[name], self._asked[new.id, new.base].get(name, ())):
                     raise Violation(f"the snapshot {new.base} lacks earlier writes to {name}")
             elif not _begins(right, base[name]):
-                raise Violation(f"{new.owner} takes {name} over with writes of another history")
+                raise Violation(f"{new.primary} takes {name} over with writes of another history")
             elif switch.kind is TakeoverKind.LOST:
                 self._check_going_back(old, new, name, right[len(base[name]) :])
                 self._check_loss(old, switch, name, right[len(base[name]) :])
@@ -195,7 +195,7 @@ class Ledger(ControlChecker):
 
     def _leftovers(self, host: StandbyHost, group_id: str) -> Iterator[str]:
         row, have = self.view.volume_sets.get(group_id), host.storage.snapshots[group_id]
-        if group_id in host.storage.live and (row is None or row.owner != host.id):
+        if group_id in host.storage.live and (row is None or row.primary != host.id):
             yield f"{host.id} has live data of {group_id}"
         if row is None or not row.concerns(host.id):
             if have:
@@ -229,4 +229,4 @@ def _in_words(row: VolumeGroup) -> str:
         f"{takeover.kind.value} {takeover.number} {takeover.snapshot}" if takeover else "",
     )
     said = ", ".join(filter(None, (*copies, *notes, row.obstacle, row.failure)))
-    return f"{row.title} on {row.owner}, epoch {row.epoch}, revision {row.revision}: {said}"
+    return f"{row.title} on {row.primary}, epoch {row.epoch}, revision {row.revision}: {said}"

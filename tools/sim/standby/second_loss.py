@@ -25,7 +25,7 @@ class SecondLosses(StandbyFaults):
             if not (rows := sorted_groups(world.ledger.view)):
                 continue
             before = rng.choice(rows)
-            first = world.standby_hosts[before.owner]
+            first = world.standby_hosts[before.primary]
             if rng.random() < 0.7:  # otherwise the user may begin the next epoch
                 world.trace.log("fault", f"first loss at {first.id}")
                 world.kill(first.id, power=True)
@@ -35,7 +35,7 @@ class SecondLosses(StandbyFaults):
             self._start(first)
             if row is not None:
                 await self._make(
-                    self.power, world.standby_hosts[row.owner], rng.randint(20_000, 35_000)
+                    self.power, world.standby_hosts[row.primary], rng.randint(20_000, 35_000)
                 )
 
     async def _next_epoch(self, before: VolumeGroup) -> VolumeGroup | None:
@@ -53,7 +53,7 @@ class SecondLosses(StandbyFaults):
         """Let the new primary serve. In some episodes, its standbys can store nothing meanwhile."""
         is_stuck = self._rng.random() < STUCK_SHARE
         hosts = self._world.standby_hosts.values()
-        others = [host.storage for host in hosts if is_stuck and host.id != row.owner]
+        others = [host.storage for host in hosts if is_stuck and host.id != row.primary]
         for storage in others:
             storage.is_broken = True
         try:

@@ -96,7 +96,7 @@ class Verdicts:
         earlier = self.rows()
         if not rows or _present(earlier) or len(world.hosts) == 1:
             return
-        lost, volumes, began_ms = rows[0].owner, rows[0].volumes, world.clock.now_ms
+        lost, volumes, began_ms = rows[0].primary, rows[0].volumes, world.clock.now_ms
         world.trace.log("promised takeover", f"{lost} loses power")
         world.ledger.is_gentle = False
         world.kill(lost, power=True)

@@ -127,7 +127,7 @@ def _of_snapshot(
     row: VolumeGroup, kept: KeptSnapshot, sizes: Mapping[str, Mapping[str, int]]
 ) -> Copy:
     key, kind = f"{row.id}/{kept.name}", OriginKind.SNAPSHOT
-    origin = Origin(kind=kind, node_id=row.owner, key=key, at_ms=kept.at_ms)
+    origin = Origin(kind=kind, node_id=row.primary, key=key, at_ms=kept.at_ms)
     reason = f"{kept.label}, at revision {kept.stack_revision}" if kept.stack else kept.label
     own = {name: sizes.get(key, {}).get(name, 0) for name in kept.names}
     goal = Goal(at_ms=kept.at_ms, position=kept.position) if kept.backup else None

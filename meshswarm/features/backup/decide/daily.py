@@ -28,7 +28,7 @@ def daily_snapshots(view: View, now_ms: int) -> Iterator[KeepSnapshot | DropSnap
     so only the newest one stays while a pool of the group is low on space.
     """
     for row in sorted_groups(view) if managers_know(view, WITH_SAFE_DEFAULTS) else ():
-        if row.policy.streams or row.takeover or not row.is_ready or is_lost(view, row.owner):
+        if row.policy.streams or row.takeover or not row.is_ready or is_lost(view, row.primary):
             continue
         daily = [snapshot for snapshot in row.kept if snapshot.is_daily]
         if daily and not daily[-1].is_taken:
@@ -41,7 +41,7 @@ def daily_snapshots(view: View, now_ms: int) -> Iterator[KeepSnapshot | DropSnap
 
 
 def _is_low_on_space(view: View, row: VolumeGroup) -> bool:
-    nodes = map(view.nodes.get, (row.owner, *(standby.node_id for standby in row.standbys)))
+    nodes = map(view.nodes.get, (row.primary, *(standby.node_id for standby in row.standbys)))
     return any(node.description.low_volume_pool for node in nodes if node)
 
 

@@ -139,7 +139,7 @@ def archived_groups(view: View) -> list[VolumeGroup]:
 def lacks_base(view: View, row: VolumeGroup) -> bool:
     """Return whether the group's WAL is archived, but its newest backup cannot use it."""
     archive = row.stream.archive
-    runs = archive.line and not archive.failure and tasks_using(view, row.owner, row.names)
+    runs = archive.line and not archive.failure and tasks_using(view, row.primary, row.names)
     parts = (x for one in newest_first(view) for x in one.parts if x.name in row.names)
     newest = next((one.recovery for one in parts if one.snapshot), None)
     return bool(runs) and (newest is None or newest.line != archive.line)

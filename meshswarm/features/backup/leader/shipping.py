@@ -26,7 +26,7 @@ BASE_AGAIN_S = 3_600.0
 async def ship(session: Session, row: VolumeGroup, *, is_forced: bool = False) -> bool:
     """Let the volume group's primary send its new WAL. Return whether that has worked."""
     view = session.view
-    if is_lost(view, row.owner) or is_being_restored(view, row):
+    if is_lost(view, row.primary) or is_being_restored(view, row):
         return False
     order = ShipOrder(
         repository=session.credentials.repository,
@@ -37,7 +37,7 @@ async def ship(session: Session, row: VolumeGroup, *, is_forced: bool = False) -
     async with session.pruning:
         session.shipments.add(token := object())
     try:
-        await session.order(row.owner, SHIP, order)
+        await session.order(row.primary, SHIP, order)
     except MeshswarmError as error:  # the primary records a failure that does not pass by itself
         level = logging.DEBUG if isinstance(error, Unavailable) else logging.WARNING
         log.log(level, "the WAL of %s was not archived: %s", row.title, error.message)

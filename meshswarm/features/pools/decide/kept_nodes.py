@@ -65,7 +65,7 @@ def _backups_on(view: View, node: Node) -> str:
 
 
 def _volume_group_on(view: View, node: Node) -> str:
-    rows = (row for row in sorted_groups(view) if row.owner == node.id or row.standby(node.id))
+    rows = (row for row in sorted_groups(view) if row.primary == node.id or row.standby(node.id))
     return next((f"it has {row.title} or its standby copy" for row in rows if row.names), "")
 
 

@@ -8,8 +8,8 @@ from attrs import define, evolve
 
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
-from meshswarm.features.standby.agent.owner import AHEAD, remove_snapshots
 from meshswarm.features.standby.agent.pool import Pool
+from meshswarm.features.standby.agent.primaries import AHEAD, remove_snapshots
 from meshswarm.features.standby.agent.promises import Promises
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
@@ -95,7 +95,7 @@ class Copies:
             received_bytes=copy.received_bytes,
         )
 
-    async def poll(self, owner: NodeId, rows: Sequence[VolumeGroup]) -> None:
+    async def poll(self, primary: NodeId, rows: Sequence[VolumeGroup]) -> None:
         """Ask the primary about its groups that are not being fetched. `work` fetches them."""
         asked: dict[str, tuple[_Copy, Holding]] = {}
         for row in rows:
@@ -107,7 +107,7 @@ class Copies:
             return
         poll = Poll(node_id=self._me, groups={key: one for key, (_, one) in asked.items()})
         try:
-            link, polled_ms = await self._reach(owner), self._boot_ms()
+            link, polled_ms = await self._reach(primary), self._boot_ms()
             reply = await link.call(POLL, codec.unstructure(poll), timeout_s=SILENCE_S)
         except MeshswarmError as error:
             for copy, _ in asked.values():
@@ -186,7 +186,7 @@ class Copies:
             is_doubted = copy.failures % ATTEMPTS == ATTEMPTS - 1 and not self._pool.facts.low_space
             parent = None if is_doubted else decide.parent_for(listing, have)
             order = SendOrder(node_id=self._me, group_id=row.id, snapshot=name, parent=parent)
-            link = await self._reach(row.owner)
+            link = await self._reach(row.primary)
             async with link.stream(SEND, codec.unstructure(order)) as chunks:
                 await self._pool.receive(row.id, name, parent, _pieces(chunks, copy))
             have |= {name}
@@ -246,20 +246,20 @@ class Copies:
         """Return the snapshot with which this node can take over now; "" if it cannot."""
         takeover = row.takeover
         if row.is_lost:
-            return "" if self._awaits_owner(row) else decide.newest_copy(row, have)
+            return "" if self._awaits_primary(row) else decide.newest_copy(row, have)
         if takeover is None or takeover.kind is not TakeoverKind.PLANNED or self.unfit():
             return ""
         needed = {takeover.snapshot, *(one.name for one in row.kept if one.is_taken)}
         return takeover.snapshot if takeover.target == self._me and needed <= have else ""
 
-    def _awaits_owner(self, row: VolumeGroup) -> bool:
+    def _awaits_primary(self, row: VolumeGroup) -> bool:
         """Return whether the primary may still serve, or is about to return with all writes."""
         promises = self._promises
         if row.takeover is None or promises.binding_ms(row.id):
             return True
         if row.is_seized:
             return not row.takeover.is_stopped
-        is_expected = row.owner in promises.supervised and self.hears_host(row.owner)
+        is_expected = row.primary in promises.supervised and self.hears_host(row.primary)
         return is_expected and promises.silent_ms(row.id) < decide.FROZEN_MS
 
 

@@ -23,12 +23,12 @@ from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.copies import ATTEMPTS, Copies
 from meshswarm.features.standby.agent.deputy import Charge
-from meshswarm.features.standby.agent.owner import Owner
 from meshswarm.features.standby.agent.pool import LivePool, Pool
+from meshswarm.features.standby.agent.primaries import Primaries
 from meshswarm.features.standby.agent.promises import Datagrams, Promises, binding_of
 from meshswarm.features.standby.agent.start_checks import StartChecks
 from meshswarm.features.standby.agent.streams.copies import StreamCopies
-from meshswarm.features.standby.agent.streams.owner import StreamOwner
+from meshswarm.features.standby.agent.streams.primaries import StreamPrimaries
 from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.formats import codec
 from meshswarm.formats.durable_file import replace_file, sync_folder
@@ -49,7 +49,7 @@ from meshswarm.store.topics.standby import (
     ReportDropped,
     ReportFenced,
     ReportLastWrite,
-    ReportOwner,
+    ReportPrimary,
 )
 
 log = logging.getLogger(__name__)
@@ -82,7 +82,7 @@ class _Parts(NamedTuple):
     """The parts that work on one kind of volume group."""
 
     pool: LivePool
-    owner: Owner | StreamOwner
+    primaries: Primaries | StreamPrimaries
     copies: Copies | StreamCopies
 
 
@@ -126,7 +126,7 @@ class GroupKeeper:
         self._promises.renewed_ms |= self._renewed_earlier()
         self._promises.is_supervised = is_supervised
         self._promises.is_vital = lambda: bool(self._latest) and agent.session.is_vital()
-        self._owner = Owner(me, pool, self.rows, host.wall_ms)
+        self._owner = Primaries(me, pool, self.rows, host.wall_ms)
         self._copies = Copies(me, pool, agent.reach, self._promises, host.boot_ms)
         self._copies.unfit = self._why_unfit
         if agent.traffic is not None:
@@ -142,11 +142,11 @@ class GroupKeeper:
 
     def _for_streams(self, servers: Servers) -> _Parts:
         agent, me = self._agent, self._me
-        owner = StreamOwner(me, servers, self.rows, self._boot_ms, self._propose)
-        owner.is_cut_off = agent.traffic.is_cut_off if agent.traffic else None
+        primaries = StreamPrimaries(me, servers, self.rows, self._boot_ms, self._propose)
+        primaries.is_cut_off = agent.traffic.is_cut_off if agent.traffic else None
         copies = StreamCopies(me, servers, self.rows, agent.reach, self._promises, self._why_unfit)
-        serve_call(agent.endpoint, FOLLOW, owner.answer)
-        return _Parts(servers, owner, copies)
+        serve_call(agent.endpoint, FOLLOW, primaries.answer)
+        return _Parts(servers, primaries, copies)
 
     def rows(self) -> Mapping[str, VolumeGroup]:
         """Return the rows that the node has saved."""
@@ -172,10 +172,10 @@ class GroupKeeper:
     def why_wait(self, group_id: str) -> str:
         """Return why no task may start with the group's volumes now; "" if tasks may start."""
         row = self._latest.get(group_id)
-        if row is None or row.owner != self._me or row.takeover is not None:
+        if row is None or row.primary != self._me or row.takeover is not None:
             return "it waits for the takeover of its volumes"
-        owner = self._parts[row.policy.streams].owner
-        if row.is_ready and owner.prepared.get(group_id) == row.revision:
+        primaries = self._parts[row.policy.streams].primaries
+        if row.is_ready and primaries.prepared.get(group_id) == row.revision:
             return ""
         return f"it waits until {row.title} is set up{row.obstacle and f': {row.obstacle}'}"
 
@@ -184,7 +184,7 @@ class GroupKeeper:
 
         The age is negative while the lease is renewed ahead, because the group has no standby.
         """
-        if (row := self._saved.get(group_id)) and row.owner == self._me and not row.standbys:
+        if (row := self._saved.get(group_id)) and row.primary == self._me and not row.standbys:
             return -UNLIMITED_MS if group_id in self._unlimited else 0
         renewed_ms = self._promises.renewed_ms.get(group_id)
         return None if renewed_ms is None else max(0, self._boot_ms() - renewed_ms)
@@ -200,7 +200,7 @@ class GroupKeeper:
 
     def owns_any(self) -> bool:
         """Return whether this node owns a volume group that has a standby."""
-        return any(row.owner == self._me and row.standbys for row in self._latest.values())
+        return any(row.primary == self._me and row.standbys for row in self._latest.values())
 
     def _ailment(self) -> Ailment | None:
         gone = [row.title for row in self._latest.values() if decide.needs_takeover(row, self._me)]
@@ -252,16 +252,16 @@ class GroupKeeper:
             is_standby = row.standby(self._me) is not None
             phase = row.revision, is_standby, is_standby and row.is_lost, self._me in row.dropped
             wanted["volume group", group_id] = phase, partial(self._care_for, group_id)
-            _, owner, copies = self._parts[row.policy.streams]
-            if isinstance(owner, StreamOwner) and row.owner == self._me and row.names:
-                wanted["server", group_id] = phase, partial(owner.keep_watching, group_id)
+            _, primaries, copies = self._parts[row.policy.streams]
+            if isinstance(primaries, StreamPrimaries) and row.primary == self._me and row.names:
+                wanted["server", group_id] = phase, partial(primaries.keep_watching, group_id)
             elif isinstance(copies, StreamCopies) and is_standby and not row.is_lost:
                 nudge = self._nudges[group_id].set
                 wanted["server", group_id] = phase, partial(copies.keep_following, group_id, nudge)
             elif is_standby and not row.is_lost:
                 # A poll from before a planned takeover may hang, and must not delay it.
-                hurried = tuple(one.id for one in self._polled(row.owner) if one.takeover)
-                wanted["polls", row.owner] = hurried, partial(self._keep_polling, row.owner)
+                hurried = tuple(one.id for one in self._polled(row.primary) if one.takeover)
+                wanted["polls", row.primary] = hurried, partial(self._keep_polling, row.primary)
         for group_id, one in sorted(self._starts.groups.items()):
             checked = one.specs, one.row.volumes
             wanted["start check", group_id] = checked, partial(self._starts.keep_checking, one)
@@ -270,8 +270,8 @@ class GroupKeeper:
     def _nudge_all(self) -> None:
         for group_id in sorted(self._nudges.keys() - self._saved.keys()):
             del self._nudges[group_id]
-            for _, owner, copies in self._parts.values():
-                owner.forget(group_id)
+            for _, primaries, copies in self._parts.values():
+                primaries.forget(group_id)
                 copies.forget(group_id)
         for nudge in self._nudges.values():
             nudge.set()
@@ -295,14 +295,14 @@ class GroupKeeper:
                     report = self._obstacle(row, error)
             if report is not None:
                 await self._propose(report)
-            is_urgent = row.takeover is not None or (row.owner == self._me and not row.is_ready)
+            is_urgent = row.takeover is not None or (row.primary == self._me and not row.is_ready)
             is_urgent &= (standby := row.standby(self._me)) is None or standby.offer is None
             await wait_at_most(HURRY_S if is_urgent and failures < 50 else POLL_S * 2, nudge.wait())
 
     async def _work(self, row: VolumeGroup) -> GroupReport | None:
-        _, owner, copies = self._parts[row.policy.streams]
-        if self._me in row.dropped or row.owner != self._me:
-            owner.forget(row.id)
+        _, primaries, copies = self._parts[row.policy.streams]
+        if self._me in row.dropped or row.primary != self._me:
+            primaries.forget(row.id)
         if row.standby(self._me) is not None:
             of_copy = await copies.work(row)
             is_due = of_copy is not None and not self._starts.holds_back(of_copy)
@@ -313,8 +313,8 @@ class GroupKeeper:
                 return retained
             await copies.drop(row)
             return await self._last_write(row) or ReportDropped(id=row.id, node_id=self._me)
-        was_prepared = owner.prepared.get(row.id) == row.revision
-        report = await owner.work(row)
+        was_prepared = primaries.prepared.get(row.id) == row.revision
+        report = await primaries.work(row)
         if not was_prepared:
             self._agent.supervisor.look_at_leased()
         return report
@@ -327,11 +327,11 @@ class GroupKeeper:
                 return ReportLastWrite(id=row.id, node_id=self._me, epoch=epoch, written_ms=None)
         return None
 
-    def _obstacle(self, row: VolumeGroup, error: MeshswarmError) -> ReportOwner | None:
-        if row.owner != self._me or row.is_ended or row.obstacle.startswith(error.message[:40]):
+    def _obstacle(self, row: VolumeGroup, error: MeshswarmError) -> ReportPrimary | None:
+        if row.primary != self._me or row.is_ended or row.obstacle.startswith(error.message[:40]):
             return None
         obstacle = f"{error.message}; {error.hint}" if error.hint else error.message
-        return ReportOwner(id=row.id, node_id=self._me, revision=row.revision, obstacle=obstacle)
+        return ReportPrimary(id=row.id, node_id=self._me, revision=row.revision, obstacle=obstacle)
 
     async def _propose(self, report: GroupReport) -> None:
         try:
@@ -341,19 +341,19 @@ class GroupKeeper:
 
     # --- all groups -------------------------------------------------------------------------------
 
-    def _polled(self, owner: NodeId) -> list[VolumeGroup]:
-        rows = (row for _, row in sorted(self._saved.items()) if row.owner == owner)
+    def _polled(self, primary: NodeId) -> list[VolumeGroup]:
+        rows = (row for _, row in sorted(self._saved.items()) if row.primary == primary)
         rows = (row for row in rows if not row.policy.streams)
         return [row for row in rows if row.standby(self._me) is not None and not row.is_lost]
 
-    async def _keep_polling(self, owner: NodeId) -> None:
+    async def _keep_polling(self, primary: NodeId) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            began_s, rows = loop.time(), self._polled(owner)
+            began_s, rows = loop.time(), self._polled(primary)
             try:
-                await self._copies.poll(owner, rows)
+                await self._copies.poll(primary, rows)
             except MeshswarmError as error:  # the copies fall behind, which is an alert
-                log.debug("cannot poll node %s: %s", owner, error.message)
+                log.debug("cannot poll node %s: %s", primary, error.message)
             for row in rows:
                 self._nudges[row.id].set()
             pause_s = HURRY_S if any(row.takeover for row in rows) else POLL_S
@@ -394,7 +394,7 @@ class GroupKeeper:
         return [
             ReportFenced(id=row.id, node_id=self._me, takeover=row.takeover.number)
             for _, row in sorted(self._latest.items())
-            if row.owner == self._me
+            if row.primary == self._me
             and row.is_seized
             and row.takeover
             and not row.takeover.is_stopped

@@ -92,7 +92,7 @@ class Promises:
     def ask(self) -> None:
         """Ask the standbys of this node's volume groups for their promises."""
         rows, now_ms = self._rows(), self._boot_ms()
-        own = [row for _, row in sorted(rows.items()) if row.owner == self._me]
+        own = [row for _, row in sorted(rows.items()) if row.primary == self._me]
         keys = {(row.id, row.epoch, one.node_id) for row in own for one in row.standbys}
         self._answered_ms = {key: ms for key, ms in self._answered_ms.items() if key in keys}
         self._heard_ms = {key: ms for key, ms in self._heard_ms.items() if key in rows}
@@ -142,18 +142,18 @@ class Promises:
             row for key, n in message.epochs.items() if (row := rows.get(key)) and row.epoch == n
         ]
         if message.is_answer:
-            self._note(sender, message, [row for row in meant if row.owner == self._me])
+            self._note(sender, message, [row for row in meant if row.primary == self._me])
         else:
-            self._promise(sender, message, [row for row in meant if row.owner == sender])
+            self._promise(sender, message, [row for row in meant if row.primary == sender])
 
-    def _promise(self, owner: NodeId, question: Question, rows: list[VolumeGroup]) -> None:
+    def _promise(self, primary: NodeId, question: Question, rows: list[VolumeGroup]) -> None:
         epochs = {row.id: row.epoch for row in rows if self._may_promise(row, question)}
-        (self.supervised.add if question.is_supervised else self.supervised.discard)(owner)
+        (self.supervised.add if question.is_supervised else self.supervised.discard)(primary)
         for group_id in epochs:
             self.heard(group_id)
             self._promised_ms[group_id] = self._heard_ms[group_id]
         if epochs:
-            self._send(owner, evolve(question, epochs=epochs, is_answer=True))
+            self._send(primary, evolve(question, epochs=epochs, is_answer=True))
 
     def _may_promise(self, row: VolumeGroup, question: Question) -> bool:
         """Return whether to promise. A deputy's tasks serve on unless a user wants the takeover, or

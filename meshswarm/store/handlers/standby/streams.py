@@ -65,7 +65,7 @@ def report_sync(transaction: Transaction, command: ReportSync) -> Effects:
     """Begin the next round, with or without a synchronous standby."""
     view = transaction.view
     row = find_volume_group(view, command.id)
-    if (row.owner, row.stream.round) != (command.node_id, command.round) or row.takeover:
+    if (row.primary, row.stream.round) != (command.node_id, command.round) or row.takeover:
         raise Conflict(f"this report on {row.title} is outdated")
     standby = row.standby(command.sync)
     if command.sync and (standby is None or standby.state is CopyState.COPYING):
@@ -77,7 +77,7 @@ def report_server(transaction: Transaction, command: ReportServer) -> Effects:
     """Record the remarks, and let new connections pass once the routes lead to the server."""
     view = transaction.view
     row = _owned(view, command)
-    own = (one for one in view.tasks_on(row.owner) if one.service_name == row.stream.service)
+    own = (one for one in view.tasks_on(row.primary) if one.service_name == row.stream.service)
     running = (one.status for one in own if one.is_live and one.status.state is TaskState.RUNNING)
     is_routed = any(one.health not in (Health.UNHEALTHY, Health.NOT_READY) for one in running)
     stream = evolve(
@@ -99,7 +99,7 @@ def report_archive(transaction: Transaction, command: ReportArchive) -> Effects:
 
 def _owned(view: View, command: ReportServer | ReportArchive) -> VolumeGroup:
     row = find_volume_group(view, command.id)
-    if not row.policy.streams or (row.owner, row.revision) != (command.node_id, command.revision):
+    if not row.policy.streams or (row.primary, row.revision) != (command.node_id, command.revision):
         raise Conflict(f"this report on {row.title} is outdated")
     return row
 

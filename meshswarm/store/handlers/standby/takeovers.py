@@ -54,7 +54,7 @@ from meshswarm.store.topics.standby import (
     RestoreSnapshot,
     ReturnVolumeGroup,
     SeizeVolumeGroup,
-    SwitchOwner,
+    SwitchPrimary,
 )
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
@@ -71,8 +71,8 @@ def move(transaction: Transaction, command: MoveVolumeGroup) -> Effects:
         raise Conflict(f"a takeover of {row.title} is under way", hint="meshswarm volume ls")
     if command.node_id is not None and command.node_id not in view.nodes:
         raise NotFound(f"there is no node {command.node_id:.100}", hint="meshswarm node ls")
-    if command.node_id == row.owner:
-        raise Conflict(f"{row.title} is on {name_of(view, row.owner)} already")
+    if command.node_id == row.primary:
+        raise Conflict(f"{row.title} is on {name_of(view, row.primary)} already")
     row = evolve(_with_takeover(row, None), moves_to=command.node_id, failure="", failed_ms=0)
     return put_group(transaction, row)
 
@@ -87,7 +87,7 @@ def seize(transaction: Transaction, command: SeizeVolumeGroup) -> Effects:
     """Begin a takeover from an unhealthy primary, whose loss is accepted."""
     view = transaction.view
     row = find_volume_group(view, command.id)
-    cause = view.nodes[row.owner].sickness if row.owner in view.nodes else ""
+    cause = view.nodes[row.primary].sickness if row.primary in view.nodes else ""
     if row.epoch != command.epoch or row.is_lost or row.is_ended or not cause:
         raise Conflict(f"{row.title} or its node has changed meanwhile", hint="meshswarm volume ls")
     return _begin(transaction, row, TakeoverKind.LOST, None, cause=cause, is_accepted=True)
@@ -118,22 +118,24 @@ def restore(transaction: Transaction, command: RestoreSnapshot) -> Effects:
     view = transaction.view
     row = find_volume_group(view, command.id)
     kept = find_kept(row, command.name)
-    owner = view.nodes.get(row.owner)
+    primary = view.nodes.get(row.primary)
     if row.takeover is not None or not row.is_ready or not kept.is_taken:
         raise Conflict(f"{row.title} is being moved, set up or saved", hint="meshswarm volume ls")
     if is_being_restored(view, row):
         raise Conflict(f"a backup of {row.title} is being restored", hint="meshswarm volume moves")
-    if owner is None or owner.state is NodeState.DOWN:
-        raise Conflict(f"{row.title} is on {name_of(view, row.owner)}, which is down")
+    if primary is None or primary.state is NodeState.DOWN:
+        raise Conflict(f"{row.title} is on {name_of(view, row.primary)}, which is down")
     if (missing := sorted(set(row.names) - set(kept.names))) and not command.empties_newer:
         raise Conflict(f"that snapshot lacks {', '.join(missing)}, which would be empty afterwards")
     if row.policy.streams and not _is_staged(view, row, kept.name):
-        raise Conflict(f"{owner.name} has not replayed the WAL to that snapshot", hint="try again")
-    return _begin(transaction, row, TakeoverKind.RESTORE, row.owner, snapshot=kept.name)
+        raise Conflict(
+            f"{primary.name} has not replayed the WAL to that snapshot", hint="try again"
+        )
+    return _begin(transaction, row, TakeoverKind.RESTORE, row.primary, snapshot=kept.name)
 
 
 def _is_staged(view: View, row: VolumeGroup, snapshot: str) -> bool:
-    opened = (one for one in view.restores.values() if one.is_opened and one.node_id == row.owner)
+    opened = (one for one in view.restores.values() if one.is_opened and one.node_id == row.primary)
     return any(
         one.goal and one.goal.snapshot == snapshot and one.names == row.names for one in opened
     )
@@ -200,7 +202,7 @@ def report_fenced(transaction: Transaction, command: ReportFenced) -> Effects:
     """Let the standbys make their offers to take over from an unhealthy primary."""
     view = transaction.view
     row, takeover = _under_way(view, command.id, command.takeover)
-    if row.owner != command.node_id or not row.is_seized or takeover.is_stopped:
+    if row.primary != command.node_id or not row.is_seized or takeover.is_stopped:
         raise Conflict(f"this report on {row.title} is outdated")
     takeover = evolve(takeover, is_stopped=True, last_seen_ms=view.clock_ms - command.cut_ago_ms)
     return put_group(transaction, evolve(row, takeover=takeover))
@@ -274,27 +276,27 @@ def _offer(view: View, row: VolumeGroup, command: ReportStandby) -> Offer | None
         # The primary has begun with this very snapshot. The standby may have learned that late, and
         # log time pauses before a leader with a late clock.
         age_ms = max(age_ms or 0, view.clock_ms - last.at_ms)
-    owner = view.nodes.get(row.owner)
-    if age_ms is None or (owner is not None and owner.is_left_out):
+    primary = view.nodes.get(row.primary)
+    if age_ms is None or (primary is not None and primary.is_left_out):
         return Offer(snapshot=snapshot)
     lived_until_ms = max(takeover.last_seen_ms, view.clock_ms - command.silent_ms) + UNHEARD_MS
-    if owner is not None and owner.restart_ms and not owner.is_shutting_down:
+    if primary is not None and primary.restart_ms and not primary.is_shutting_down:
         # Its node has ended on purpose, and has left the tasks running with a longer lease.
-        lived_until_ms += owner.restart_ms + round(1_000 * LEASE_S)
+        lived_until_ms += primary.restart_ms + round(1_000 * LEASE_S)
     lacks_ms = lived_until_ms + takeover.unheard_ms - (view.clock_ms - age_ms)
     return Offer(snapshot=snapshot, lacks_ms=max(0, lacks_ms))
 
 
-def switch(transaction: Transaction, command: SwitchOwner) -> Effects:
+def switch(transaction: Transaction, command: SwitchPrimary) -> Effects:
     """Begin the next epoch."""
     view = transaction.view
     row, takeover = _under_way(view, command.id, command.takeover)
-    source, target = row.owner, command.node_id
+    source, target = row.primary, command.node_id
     offer = _offer_of(view, row, takeover, target)
     others = ({source, *(one.node_id for one in row.standbys)} - {target}) & view.nodes.keys()
     after = evolve(
         revised(view, with_standbys(view, evolve(row, standbys=()), others)),
-        owner=target,
+        primary=target,
         epoch=row.epoch + 1,
         spare_epoch=row.epoch if takeover.kind is TakeoverKind.PLANNED else 0,
         base=offer.snapshot,
@@ -332,11 +334,11 @@ def _on_record(view: View, before: VolumeGroup, after: VolumeGroup) -> VolumeGro
     """Return the row after a switch with the history of its takeovers."""
     assert before.takeover is not None
     assert after.last_switch is not None
-    target = view.nodes.get(after.owner) if after.owner != before.owner else None
+    target = view.nodes.get(after.primary) if after.primary != before.primary else None
     last = evolve(
         after.last_switch,
         epoch=before.epoch,
-        source_name=name_of(view, before.owner),
+        source_name=name_of(view, before.primary),
         cause=before.takeover.cause,
         copied_ms=copied_ms(before, after.base),
         drain_by_ms=target.drain_by_ms if target else 0,
@@ -350,13 +352,13 @@ def _on_record(view: View, before: VolumeGroup, after: VolumeGroup) -> VolumeGro
         last_switch=last,
         earlier_switches=tuple(earlier),
         way_back=ways_back.get(last.kind, 0),
-        dropped=tuple(one for one in after.dropped if one != after.owner),
+        dropped=tuple(one for one in after.dropped if one != after.primary),
     )
 
 
 def _offer_of(view: View, row: VolumeGroup, takeover: Takeover, target: NodeId) -> Offer:
     """Return the snapshot with which the target begins. Raises `Conflict` if it may not."""
-    if takeover.kind is not TakeoverKind.LOST and tasks_using(view, row.owner, row.volumes):
+    if takeover.kind is not TakeoverKind.LOST and tasks_using(view, row.primary, row.volumes):
         raise Conflict(f"tasks still use {row.title}")
     if takeover.kind is TakeoverKind.RESTORE and target == takeover.target:
         return Offer(snapshot=takeover.snapshot, lacks_ms=0)

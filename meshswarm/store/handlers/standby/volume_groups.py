@@ -34,7 +34,7 @@ from meshswarm.store.topics.standby import (
     DropSnapshot,
     KeepSnapshot,
     ReportDropped,
-    ReportOwner,
+    ReportPrimary,
     ReportStandby,
     ReportStartCheck,
     SetStandbys,
@@ -132,7 +132,7 @@ def shape(transaction: Transaction, command: ShapeVolumeGroup) -> Effects:
     row = view.volume_sets.get(command.id)
     _check_shape(view, row, command)
     if row is None:
-        row = VolumeGroup(id=command.id, names=(), owner=command.node_id, revision=0)
+        row = VolumeGroup(id=command.id, names=(), primary=command.node_id, revision=0)
         row = evolve(row, former_switches=command.former_switches)
     row = evolve(row, policy=command.policy, services=command.services)
     row = evolve(row, notes_stranded=row.notes_stranded or command.notes_stranded)
@@ -155,7 +155,7 @@ def _check_shape(view: View, row: VolumeGroup | None, command: ShapeVolumeGroup)
     for name in sorted(command.changes):
         if (other := groups_by_volume(view).get(name)) is not None and other.id != command.id:
             raise Conflict(f"{name} has a standby together with {other.title} already")
-    if row is not None and (row.is_ended or row.owner != command.node_id):
+    if row is not None and (row.is_ended or row.primary != command.node_id):
         raise Conflict(f"{name_of(view, command.node_id)} is not the primary of {row.title}")
     if row is not None and row.policy.streams != command.policy.streams:
         raise Conflict(f"{row.title} must leave its volume group to be copied in another way")
@@ -179,15 +179,15 @@ def set_standbys(transaction: Transaction, command: SetStandbys) -> Effects:
     """Replace the standbys."""
     view = transaction.view
     row = find_volume_group(view, command.id)
-    if row.takeover is not None or not {row.owner, *row.dropped}.isdisjoint(command.node_ids):
+    if row.takeover is not None or not {row.primary, *row.dropped}.isdisjoint(command.node_ids):
         raise Conflict(f"the standbys of {row.title} cannot change now")
     return put_group(transaction, with_standbys(view, row, command.node_ids))
 
 
-def report_owner(transaction: Transaction, command: ReportOwner) -> Effects:
+def report_primary(transaction: Transaction, command: ReportPrimary) -> Effects:
     """Record the primary's work on the present revision."""
     row = find_volume_group(transaction.view, command.id)
-    if row.is_ended or (row.owner, row.revision) != (command.node_id, command.revision):
+    if row.is_ended or (row.primary, row.revision) != (command.node_id, command.revision):
         raise Conflict(f"this report on {row.title} is outdated")
     if command.obstacle:
         return put_group(transaction, evolve(row, obstacle=command.obstacle[:MAX_MESSAGE]))
@@ -209,7 +209,7 @@ def report_owner(transaction: Transaction, command: ReportOwner) -> Effects:
     row = evolve(row, kept=tuple(kept), takeover=takeover, obstacle="", changes={})
     row = evolve(row, is_ready=True, started_epoch=row.epoch)
     if row.is_ended:  # each volume has left the group, or was deleted
-        row = evolve(row, spare_epoch=row.epoch, dropped=(*row.dropped, row.owner))
+        row = evolve(row, spare_epoch=row.epoch, dropped=(*row.dropped, row.primary))
     return put_group(transaction, row)
 
 
@@ -299,14 +299,14 @@ def without_volumes(
     """
     found = []
     for row in sorted_groups(view):
-        own = row.volumes & names if row.owner == node_id else frozenset()
+        own = row.volumes & names if row.primary == node_id else frozenset()
         if own and deletes:
             if is_switching(row):
                 raise Conflict(f"a takeover of {row.title} is under way")
             found.append(_changed(view, row, dict.fromkeys(own, Change.DELETE)))
         elif own:
             _check_forgetting(view, row, own, force=force)
-            found.append(evolve(row, names=(), changes={}, dropped=(*row.dropped, row.owner)))
+            found.append(evolve(row, names=(), changes={}, dropped=(*row.dropped, row.primary)))
     return found
 
 

@@ -65,14 +65,16 @@ class PostgresDatabases:
     def row_of(self, volume: str) -> VolumeGroup:
         """Return the group of a volume. Raises `Unavailable` unless this node serves it."""
         for row in self._rows().values():
-            is_own = row.owner == self._agent.identity.node_id and row.policy.streams
+            is_own = row.primary == self._agent.identity.node_id and row.policy.streams
             if is_own and row.names == (volume,) and row.is_ready and row.takeover is None:
                 return row
         raise Unavailable(f"{volume} is being moved or set up")
 
     async def report(self, row: VolumeGroup, archive: Archive) -> None:
         """Record the state of the archive, and wait until `row_of` shows it."""
-        report = ReportArchive(id=row.id, node_id=row.owner, revision=row.revision, archive=archive)
+        report = ReportArchive(
+            id=row.id, node_id=row.primary, revision=row.revision, archive=archive
+        )
         try:
             await self._agent.session.propose(report)
         except Conflict as error:

@@ -202,7 +202,7 @@ class PostgresServers:
     async def tidy(self, row: VolumeGroup) -> None:
         """Delete unused snapshots, and all but the last old data of takeovers that lost nothing."""
         root, top = self.pool.root, self.pool.folder(row.id, "").path
-        is_owner = row.owner == self._agent.identity.node_id and not row.is_ended
+        is_primary = row.primary == self._agent.identity.node_id and not row.is_ended
         moves = (one for one in row.history if one.kind is not TakeoverKind.RESTORE)
         epochs = [one.epoch for one in moves if one.lost_ms == 0]
 
@@ -214,10 +214,10 @@ class PostgresServers:
             staged = top.glob(f"{KEPT_PREFIX}*")
             return [*old, *(one for one in staged if one.stat().st_ctime < oldest_s)]
 
-        if not is_owner:
+        if not is_primary:
             await self._forget_primary(row.id)
         async with self.pool.used():
-            if not is_owner:
+            if not is_primary:
                 await self._do(self.pool.finish_replacing, row.id)
-            for path in [*await self._do(unused), top / ("incoming" if is_owner else "wal")]:
+            for path in [*await self._do(unused), top / ("incoming" if is_primary else "wal")]:
                 await self.pool.discard(path)

@@ -14,7 +14,7 @@ from attrs import define, evolve
 from meshswarm.errors import Conflict, Corrupt, MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.copies import ATTEMPTS, Reach
-from meshswarm.features.standby.agent.owner import AHEAD
+from meshswarm.features.standby.agent.primaries import AHEAD
 from meshswarm.features.standby.agent.promises import Promises
 from meshswarm.features.standby.agent.streams.servers import Servers, copy_name
 from meshswarm.formats import codec
@@ -196,7 +196,7 @@ class StreamCopies:
         ask = Ask(node_id=self._me, group_id=row.id, revision=row.revision, files=files)
         ask = evolve(ask, is_well=not self._copy(row).failures)
         try:
-            link = await self._reach(row.owner)
+            link = await self._reach(row.primary)
             reply = await link.call(FOLLOW, codec.unstructure(ask), timeout_s=ANSWER_S)
         except Unavailable as error:
             if row.stream.sync == self._me:

@@ -21,7 +21,7 @@ from meshswarm.model.standby import (
     snapshot_name,
 )
 from meshswarm.model.standby_messages import Holding, Listing, Poll, SendOrder
-from meshswarm.store.topics.standby import ReportOwner
+from meshswarm.store.topics.standby import ReportPrimary
 
 log = logging.getLogger(__name__)
 
@@ -31,7 +31,7 @@ AHEAD = (
 )
 
 
-class Owner:
+class Primaries:
     """The primary's part for all volume groups of a node. `rows` returns the saved rows."""
 
     def __init__(
@@ -58,7 +58,7 @@ class Owner:
         for known in (self.prepared, self._locks, self._parents, self._last, self._refusals):
             known.pop(group_id, None)
 
-    async def work(self, row: VolumeGroup) -> ReportOwner | None:
+    async def work(self, row: VolumeGroup) -> ReportPrimary | None:
         """Do what the row asks of its primary. Return the report, unless the row has it."""
         async with self._locks[row.id]:
             if self.prepared.get(row.id) != row.revision:
@@ -75,7 +75,7 @@ class Owner:
         if row.is_ready and not (row.obstacle or due or last):
             return None
         kept = tuple(one.name for one in row.kept if one.name in have or one.name in due)
-        return ReportOwner(
+        return ReportPrimary(
             id=row.id,
             node_id=self._me,
             revision=row.revision,
@@ -122,7 +122,7 @@ class Owner:
     def _served(self, group_id: str, node_id: NodeId) -> VolumeGroup | None:
         """Return the row if this node is the ready primary, and the other node its standby."""
         row = self._rows().get(group_id)
-        if row is None or row.owner != self._me or row.standby(node_id) is None:
+        if row is None or row.primary != self._me or row.standby(node_id) is None:
             return None
         # A copy of a revision exists only once the log knows that its changes are done.
         return row if row.is_ready and self.prepared.get(group_id) == row.revision else None

@@ -8,7 +8,7 @@ from attrs import Factory, define, evolve
 
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.features.standby import synchrony
-from meshswarm.features.standby.agent.owner import set_up
+from meshswarm.features.standby.agent.primaries import set_up
 from meshswarm.features.standby.agent.streams.servers import Primary, Servers, copy_name
 from meshswarm.features.standby.synchrony import Name, Settle, Sight, Waiting, link_name
 from meshswarm.formats import codec
@@ -16,7 +16,7 @@ from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.postgres import HELP, Ask
 from meshswarm.model.standby import TakeoverKind, VolumeGroup
-from meshswarm.store.topics.standby import GroupReport, ReportOwner, ReportServer, ReportSync
+from meshswarm.store.topics.standby import GroupReport, ReportPrimary, ReportServer, ReportSync
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +57,7 @@ class _Watch:
     obstacle: str = ""
 
 
-class StreamOwner:
+class StreamPrimaries:
     """The primary's part for all streamed groups of a node. `rows` returns the saved rows."""
 
     def __init__(
@@ -80,13 +80,13 @@ class StreamOwner:
         """Forget a volume group that this node no longer owns."""
         self.prepared.pop(group_id, None)
 
-    async def work(self, row: VolumeGroup) -> ReportOwner | None:
+    async def work(self, row: VolumeGroup) -> ReportPrimary | None:
         """Do what the row asks of its primary. Return the report, unless the row has it."""
         if self.prepared.get(row.id) != row.revision:
             await set_up(self._servers, row)
             self.prepared[row.id] = row.revision
         taken = tuple(one.name for one in row.kept if one.is_taken)
-        report = ReportOwner(id=row.id, node_id=self._me, revision=row.revision, kept=taken)
+        report = ReportPrimary(id=row.id, node_id=self._me, revision=row.revision, kept=taken)
         if not row.is_ready:
             return report
         if (move := row.takeover) is not None:
@@ -107,7 +107,7 @@ class StreamOwner:
         watch = self._watches[group_id] = _Watch(self._boot_ms())
         try:
             async with asyncio.TaskGroup() as group:
-                while (row := self._rows().get(group_id)) is not None and row.owner == self._me:
+                while (row := self._rows().get(group_id)) is not None and row.primary == self._me:
                     is_urgent = bool(row.stream.held_ms)
                     try:
                         if self.prepared.get(group_id) == row.revision:
