@@ -38,6 +38,6 @@ def put_note(record: Path, key: str, text: str) -> None:
         known = notes_in(record)
         known.pop(key, None)
         known[key] = text
-        aside, newest = record.with_suffix(".new"), dict(list(known.items())[-KEPT:])
-        aside.write_text(json.dumps(newest, indent=0), encoding="utf-8")
-        aside.replace(record)
+        temporary, newest = record.with_suffix(".new"), dict(list(known.items())[-KEPT:])
+        temporary.write_text(json.dumps(newest, indent=0), encoding="utf-8")
+        temporary.replace(record)

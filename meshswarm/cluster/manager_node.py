@@ -31,7 +31,7 @@ from meshswarm.cluster.members.epochs import Epochs, named
 from meshswarm.cluster.members.joining import Joining
 from meshswarm.cluster.members.member_changes import MemberChanges
 from meshswarm.cluster.members.membership import Membership
-from meshswarm.cluster.members.outdated_data import note_outdated, set_outdated_aside
+from meshswarm.cluster.members.outdated_data import note_outdated, retain_outdated
 from meshswarm.cluster.members.reachability import Reachability
 from meshswarm.cluster.members.rosters import Rosters
 from meshswarm.cluster.members.version_filter import VersionFilter
@@ -312,7 +312,7 @@ class ManagerNode:
         not answer yet. Raises `Conflict` or `Corrupt` as `Journal.open` does, and `Corrupt` if this
         manager was stopped because its state had diverged.
         """
-        set_outdated_aside(directory)
+        retain_outdated(directory)
         refuse_diverged(directory)
         written_ms = last_written_ms(directory)
         journal, recovered = Journal.open(

@@ -186,17 +186,17 @@ def check(root: yaml_source.Mapping, session: Session, read: Read) -> None:
 
 def _check_left_out(session: Session) -> None:
     """Report errors in services whose profiles are not chosen. Compose refuses them too."""
-    aside = Report(session.report.file, is_for_run=False)
+    separate = Report(session.report.file, is_for_run=False)
     for entry in session.left_out:
         service = Cursor(
             node=entry.value,
             line=entry.line,
             path=f"services.{entry.key}",
             pattern="services.*",
-            session=evolve(session, report=aside),
+            session=evolve(session, report=separate),
         )
         value_types.section(service)
-    for file, fault in aside.faults:
+    for file, fault in separate.faults:
         session.report.not_in_compose(fault.line, fault.path, fault.message, file=file)
 
 

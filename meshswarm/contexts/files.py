@@ -205,9 +205,9 @@ def choose(context: str | None) -> None:
             file.unlink(missing_ok=True)
             return
         file.parent.mkdir(parents=True, exist_ok=True)
-        aside = file.with_suffix(".new")
-        aside.write_text(f"{context}\n", encoding="utf-8")
-        aside.replace(file)
+        temporary = file.with_suffix(".new")
+        temporary.write_text(f"{context}\n", encoding="utf-8")
+        temporary.replace(file)
     except OSError as error:
         raise MeshswarmError(f"cannot write: {error.strerror}", where=str(file)) from error
 

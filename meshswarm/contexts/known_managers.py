@@ -144,8 +144,8 @@ def _save(file: Path, known: Known) -> None:
     """Save the managers for the next command. If that fails, the next command asks again."""
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
-        aside = file.with_suffix(f".{os.getpid()}")
-        aside.write_bytes(codec.encode(known))
-        aside.replace(file)
+        temporary = file.with_suffix(f".{os.getpid()}")
+        temporary.write_bytes(codec.encode(known))
+        temporary.replace(file)
     except OSError:
         return

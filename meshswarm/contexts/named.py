@@ -45,9 +45,9 @@ def add(name: str, context: PortableContext) -> str:
         if is_new:
             key_file.unlink(missing_ok=True)  # of an addition that was interrupted
             keys.save(context.keys, key_file)
-        aside = file.with_suffix(".new")
-        aside.write_text(text, encoding="utf-8")
-        aside.replace(file)
+        temporary = file.with_suffix(".new")
+        temporary.write_text(text, encoding="utf-8")
+        temporary.replace(file)
     except OSError as error:
         raise MeshswarmError(f"cannot write: {error.strerror}", where=str(file)) from error
     return "added" if is_new else "updated"

@@ -264,8 +264,8 @@ def _records() -> Iterator[list[Path]]:
             fcntl.flock(lock, fcntl.LOCK_EX)
             contexts = dev_contexts()
             yield contexts
-            aside = file.with_suffix(".new")
-            aside.write_text("".join(f"{context}\n" for context in contexts), encoding="utf-8")
-            aside.replace(file)
+            temporary = file.with_suffix(".new")
+            temporary.write_text("".join(f"{context}\n" for context in contexts), encoding="utf-8")
+            temporary.replace(file)
     except OSError as error:
         raise MeshswarmError(f"cannot write: {error.strerror}", where=str(file)) from error

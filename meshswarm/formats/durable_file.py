@@ -10,14 +10,14 @@ def replace_file(path: Path, data: bytes, mode: int = 0o600) -> None:
 
     One process at a time may do this. Raises `OSError`, and then the old content is still there.
     """
-    aside = path.with_name(f"{path.name}.new")
-    descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+    temporary = path.with_name(f"{path.name}.new")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     with open(descriptor, "wb") as file:
         os.fchmod(descriptor, mode)
         file.write(data)
         file.flush()
         os.fsync(descriptor)
-    aside.rename(path)
+    temporary.rename(path)
     sync_folder(path.parent)
 
 

@@ -58,14 +58,14 @@ class CodeCache:
             return
         both = self._saved | self._used
         entries = marshal.dumps(both if len(both) <= MAX_ENTRIES else self._used)
-        aside = self._file.with_suffix(f".{os.getpid()}")
+        temporary = self._file.with_suffix(f".{os.getpid()}")
         try:
-            aside.touch(0o644, exist_ok=False)
-            aside.write_bytes(source_hash(entries) + entries)
-            aside.replace(self._file)
+            temporary.touch(0o644, exist_ok=False)
+            temporary.write_bytes(source_hash(entries) + entries)
+            temporary.replace(self._file)
         except OSError:
             with suppress(OSError):
-                aside.unlink()
+                temporary.unlink()
 
 
 @contextmanager

@@ -133,7 +133,7 @@ class ReadOrder:
 
 @frozen(kw_only=True)
 class Replaced:
-    """A volume or path as it was before a restore. Its node keeps it under `aside_name`."""
+    """A volume or path as it was before a restore. Its node keeps it under `retained_name`."""
 
     name: str
     transfer: str

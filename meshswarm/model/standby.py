@@ -33,7 +33,7 @@ MAX_COPIES = 4
 KEPT_PREFIX = "kept-"
 """The beginning of the names of the snapshots that users keep."""
 
-ASIDE_PREFIX = "aside-"
+RETAINED_PREFIX = "aside-"
 """A `base` of `aside-EPOCH` names the data of that epoch that a node has retained."""
 
 MAX_HISTORY = 50

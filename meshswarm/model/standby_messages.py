@@ -10,18 +10,18 @@ from meshswarm.ids import NodeId
 POLL, SEND, STATUS = "standby.poll", "standby.send", "standby.status"
 """The agents' methods. Standbys call the first two on the primary, and clients call the third."""
 
-ASIDES = "standby.asides"
-"""A client's call without a body. The answer is a list of `Aside`, the newest first."""
+LIST_RETAINED = "standby.asides"
+"""A client's call without a body. The answer is a list of `RetainedData`, the newest first."""
 
 SNAPSHOT_SIZES = "standby.snapshot_sizes"
 """A client's call without a body. The answer has the bytes of each volume, by `SET/SNAPSHOT`."""
 
-READ_ASIDE = "standby.read_aside"
-"""A client's stream with an `AsideOrder`. Each chunk has a piece of the volume's tar archive as its
-payload. The last chunk has no payload, and the archive's length as its body."""
+READ_RETAINED = "standby.read_aside"
+"""A client's stream with an `RetainedOrder`. Each chunk has a piece of the volume's tar archive as
+its payload. The last chunk has no payload, and the archive's length as its body."""
 
-REMOVE_ASIDE = "standby.remove_aside"
-"""A client's call with an `AsideOrder`. It can be repeated."""
+REMOVE_RETAINED = "standby.remove_aside"
+"""A client's call with an `RetainedOrder`. It can be repeated."""
 
 
 @frozen(kw_only=True)
@@ -80,7 +80,7 @@ Statuses = Mapping[tuple[str, NodeId], CopyStatus]
 
 @stored_as(group_id="set_id")
 @frozen(kw_only=True)
-class Aside:
+class RetainedData:
     """A former primary's last data of a volume group."""
 
     id: str
@@ -102,7 +102,7 @@ class Aside:
 
 
 @frozen(kw_only=True)
-class AsideOrder:
+class RetainedOrder:
     """A client's request about retained data. Its key must be allowed to use each of `volumes`."""
 
     id: str

@@ -6,13 +6,14 @@ from enum import Enum
 
 from attrs import Factory, field, frozen
 
+from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId, Version
 
 WORK, DESCRIBE, SEND = "transfer.work", "transfer.describe", "transfer.send"
 """The agents' methods. The leader calls the first, and a move's target calls the others."""
 
-ASIDE = re.compile(r"(.+)\.before-(?:[a-z0-9]+-[0-9]+|[0-9a-f]{12})")
-"""The names that `aside_name` gives, for the attempt of a restore or for an upload."""
+RETAINED_NAME = re.compile(r"(.+)\.before-(?:[a-z0-9]+-[0-9]+|[0-9a-f]{12})")
+"""The names that `retained_name` gives, for the attempt of a restore or for an upload."""
 
 BEGUN = "-begun"
 """Ends the name of an empty volume beside a staged one, once the old data is retained."""
@@ -58,6 +59,7 @@ class TransferPhase(Enum):
         return self in (TransferPhase.UNDOING, TransferPhase.FAILED)
 
 
+@stored_as(retains="keeps_aside")
 @frozen(kw_only=True)
 class VolumeTransfer:
     """A transfer in the store. `source` and `target` differ only in a move."""
@@ -84,8 +86,8 @@ class VolumeTransfer:
     """When the phase began, or data arrived last. Deadlines count from here."""
     folders: Mapping[str, str] = field(default=Factory(dict), hash=False)
     """In a restore, the path on the host of each name whose data lies outside the engine."""
-    keeps_aside: bool = False
-    """Whether a restore keeps the data that it replaces (`aside_name`)."""
+    retains: bool = False
+    """Whether a restore keeps the data that it replaces (`retained_name`)."""
     paths: Mapping[str, tuple[str, ...]] = field(default=Factory(dict), hash=False)
     """In a restore, the only files and folders of a volume that are replaced."""
     keeps_running: bool = False
@@ -119,6 +121,6 @@ def staged_name(volume: str, transfer_id: str) -> str:
     return f"{volume}.restore-{transfer_id}"
 
 
-def aside_name(volume: str, transfer_id: str) -> str:
+def retained_name(volume: str, transfer_id: str) -> str:
     """Return the volume or path in which a restore keeps the data that it has replaced."""
     return f"{volume}.before-{transfer_id}"

@@ -27,9 +27,9 @@ def note(file: Path, pid: int) -> None:
     """Write the identity of this process to the file."""
     mark = mark_of(pid)
     start = mark.start if mark is not None else 0
-    aside = file.with_suffix(".new")
-    aside.write_text(json.dumps({"pid": pid, "start": start}), encoding="utf-8")
-    aside.replace(file)
+    temporary = file.with_suffix(".new")
+    temporary.write_text(json.dumps({"pid": pid, "start": start}), encoding="utf-8")
+    temporary.replace(file)
 
 
 def noted(file: Path) -> Mark | None:

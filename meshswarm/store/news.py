@@ -83,7 +83,7 @@ NEWS |= News(
 
 # Nodes retain the unnamed volumes of removed services, and what `volume restore` replaces.
 NEWS |= News(attributes=dict.fromkeys((HeldVolumes, HoldVolumes), frozenset({"unnamed_removed"})))
-NEWS |= News(attributes={BeginTransfer: frozenset({"keeps_aside"})})
+NEWS |= News(attributes={BeginTransfer: frozenset({"retains"})})
 
 # Daily snapshots.
 NEWS |= News(attributes=dict.fromkeys((KeptSnapshot, KeepSnapshot), frozenset({"is_daily"})))

@@ -63,7 +63,7 @@ def test_a_parent_stays_the_same_folder_when_it_is_renamed(live):
 
 
 async def test_an_sqlite_file_needs_a_stop_and_loses_the_present_journal(live, tmp_path):
-    staged, aside = tmp_path / "live.restore-r", tmp_path / "live.before-r"
+    staged, retained = tmp_path / "live.restore-r", tmp_path / "live.before-r"
     staged.mkdir()
     database(staged / "app.db", "night")
     (live / "app.db-wal").write_text("of a deleted database")
@@ -90,4 +90,4 @@ async def test_an_sqlite_file_needs_a_stop_and_loses_the_present_journal(live, t
     assert not check.keeps_running
     await step(TransferPhase.COPYING).take()
     assert [one.name for one in live.glob("app*")] == ["app.db"]
-    assert [one.name for one in aside.iterdir()] == ["app.db-wal"]
+    assert [one.name for one in retained.iterdir()] == ["app.db-wal"]

@@ -22,10 +22,11 @@ btrfs-progs 6.2 and restic 0.14. Its commands wrote `released/0.4-volumes.tar.xz
 
 - `pools/` has the pool files of the primary and the standby, copied after both hosts were ended.
   Each has three kept snapshots and the last copy. The primary's also has the live data, and the
-  data that `volume snapshot restore` has set aside.
+  data that `volume snapshot restore` has retained.
 - `repository/` has one backup: the state, the image, two volumes and the path of the host.
 - `files/` has copies by `cp -a` of the data that was written, with owners, modes, links and
-  attributes. `kept` is the content of the first kept snapshot, and `aside` that of the aside.
+  attributes. `kept` is the content of the first kept snapshot, and `aside` that of the retained
+  data.
 
 `tools/keep_release.py` wrote the files of 0.5 with the code of 78622f10, which is release 0.5.13,
 and those of 0.6 with 7d990b63, both with PostgreSQL 17. Their archives of volumes have the same

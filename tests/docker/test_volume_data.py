@@ -66,7 +66,7 @@ async def test_a_copy_keeps_every_kind_of_file(pair: Pair) -> None:
     pair.assert_equal()
 
 
-async def test_the_usual_engine_lists_the_volumes_that_restores_keep_aside(pair):
+async def test_the_usual_engine_lists_the_volumes_that_restores_retain(pair):
     await pair.data.create_own(name := f"{pair.old}.before-x-1")
     try:
         assert [name] == await pair.data.own_names()

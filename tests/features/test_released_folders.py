@@ -14,7 +14,7 @@ from meshswarm.features.kept_logs import agent as kept_logs
 from meshswarm.features.vitals.week import read_points
 from meshswarm.formats import codec
 from meshswarm.model.kept_logs import KeptLog
-from meshswarm.model.volume_transfer import aside_name
+from meshswarm.model.volume_transfer import retained_name
 from tests.features.kept_logs.test_log_keeper import running
 from tests.support.released_data import facts, unpack_data_directory
 
@@ -60,7 +60,7 @@ def test_the_curves_have_the_same_points(release, folder):
 
 async def test_the_volume_that_a_restore_has_replaced_is_listed_and_never_expires(release, folder):
     (note,) = (folder / "replaced").iterdir()
-    volume = aside_name("shop_uploads", note.stem)
+    volume = retained_name("shop_uploads", note.stem)
     data = AsyncMock(**{"own_names.return_value": [volume], "place_of.return_value": None})
 
     (found,) = await ReplacedData(data, folder / "replaced").listed()

@@ -122,21 +122,21 @@ def test_a_backup_stops_nothing_and_plain_restic_reads_it(site):
     assert files_with(b"correct horse", *site.hosts.folder.glob("?.data")) == []
 
 
-def test_a_restore_in_place_asks_first_and_keeps_the_old_data_aside(site):
+def test_a_restore_in_place_asks_first_and_retains_the_old_data(site):
     saved = site.inside("files", LOOK)
     site.inside("files", "echo two > /data/big; touch /data/later; echo two > /path/note")
     assert "--yes" in site.backup("restore", "t_files").stderr
 
     said = site.must("restore", "t_files", "--yes")
     assert (site.inside("files", LOOK), site.inside("files", "ls /cache")) == (saved, "warm")
-    (aside,) = [one for one in site.volumes("a") if "." in one]
+    (retained,) = [one for one in site.volumes("a") if "." in one]
     assert site.dev.rows("backup", "ls")[0]["name"] in said
-    read = ("run", "--rm", "--network=none", f"--volume={aside}:/old", IMAGE, "cat", "/old/big")
+    read = ("run", "--rm", "--network=none", f"--volume={retained}:/old", IMAGE, "cat", "/old/big")
     assert site.hosts.engines["a"].docker(*read).strip() == "two"
     assert [(one / "note").read_text() for one in site.path.parent.glob("bound.*")] == ["two\n"]
 
 
-def test_a_drill_starts_the_services_aside_and_leaves_nothing(site):
+def test_a_drill_starts_the_services_apart_and_leaves_nothing(site):
     def state():
         services = [one["name"] for one in site.dev.rows("service", "ls")]
         slots = [one["name"] for one in site.dev.rows("volume", "ls")]

@@ -153,7 +153,7 @@ def test_one_restore_makes_a_staging_copy(site):
     assert before == (site.task("t_db"), site.task("t_files"))
 
 
-def test_single_files_come_back_and_only_they_are_kept_aside(site):
+def test_single_files_come_back_and_only_they_are_retained(site):
     site.inside("t_files", "cd /data; rm -r a*; echo day | tee other new /path/note")
     look = f"cat '{PHOTO}' /data/other /data/new /path/note; stat -c %u /data/a*"
     paths = (f"--path={one}" for one in (PHOTO, "/data/other", "/path/note"))
@@ -210,8 +210,8 @@ def test_a_missing_file_and_a_link_are_refused_before_anything_stops(site):
 def test_every_file_that_the_product_writes_is_restored(site, tmp_path):
     site.must("restore", "t_db", site.snapshot, "--yes")
     assert ["noon"] == site.inside("t_db", "cat /data/rows")
-    (aside,), replaced = site.dev.rows("volume", "aside", "ls"), site.newest("t_db", "replaced")
-    site.dev.run("volume", "aside", "save", aside["name"], str(tmp_path / "evening"))
+    (retained,), replaced = site.dev.rows("volume", "aside", "ls"), site.newest("t_db", "replaced")
+    site.dev.run("volume", "aside", "save", retained["name"], str(tmp_path / "evening"))
     site.dev.run("volume", "backup", "t_rows", str(tmp_path / "noon"))
     site.must("restore", "t_db", "--to", tmp_path / "night")
     with tarfile.open(tmp_path / "night") as plain:

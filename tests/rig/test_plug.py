@@ -127,8 +127,9 @@ def runs_on(db: Database) -> list[str]:
     return [one.host for one in db.hosts.running("t_db")]
 
 
-def rows_aside(db: Database, host: str, folder: Path) -> set[int]:
-    """Save the host's newest aside, remove it, and return the rows that PostgreSQL finds in it."""
+def retained_rows(db: Database, host: str, folder: Path) -> set[int]:
+    """Save the host's newest retained data, remove it, and return the rows that PostgreSQL finds in
+    it."""
     name = next(one for one in db.cli.rows("volume", "aside", "ls") if one["node"] == host)["name"]
     db.cli.run("volume", "aside", "save", name, str(folder / "aside.tar"))
     db.cli.run("volume", "aside", "rm", name, "--yes")
@@ -224,7 +225,7 @@ def test_two_sides_of_a_partition_never_confirm_at_once(
     assert alone in lost
     db.protected()
     assert ([], [standby]) == (later, runs_on(db))
-    assert {one.number for one in lost} <= rows_aside(db, primary, tmp_path)
+    assert {one.number for one in lost} <= retained_rows(db, primary, tmp_path)
 
 
 def test_the_task_of_a_frozen_agent_is_cut_off_before_the_takeover(db: Database) -> None:
@@ -374,4 +375,4 @@ def test_a_snapshot_is_a_way_back_also_after_a_takeover(db: Database, tmp_path: 
     db.cli.run("volume", "snapshot", "restore", VOLUME, snapshot["name"], "--yes")
     lost, _ = missing(db, writer)
     assert (False, True, False) == (before in lost, after in lost, latest.number in db.rows())
-    assert {after.number, latest.number} <= rows_aside(db, standby, tmp_path)
+    assert {after.number, latest.number} <= retained_rows(db, standby, tmp_path)

@@ -253,7 +253,7 @@ def test_promises_keep_a_task_running_while_no_manager_can_be_reached(scene: Sce
     eventually(lambda: len(hosts.running("t_db")) == 1)
 
 
-def test_a_release_is_rolled_back_with_its_data_and_the_later_writes_are_kept_aside(
+def test_a_release_is_rolled_back_with_its_data_and_the_later_writes_are_retained(
     scene: Scene, tmp_path: Path
 ) -> None:
     cli = scene.cli
@@ -265,12 +265,12 @@ def test_a_release_is_rolled_back_with_its_data_and_the_later_writes_are_kept_as
     cli.run("stack", "rollback", "t", "--with-data", "--yes")
     assert "before" == scene.shell("cat /new/file")
 
-    aside = cli.rows("volume", "aside", "ls", "--filter", f"node={primary}")[0]
-    cli.run("volume", "aside", "save", aside["name"], str(tmp_path / "new.tar"))
+    retained = cli.rows("volume", "aside", "ls", "--filter", f"node={primary}")[0]
+    cli.run("volume", "aside", "save", retained["name"], str(tmp_path / "new.tar"))
     with tarfile.open(tmp_path / "new.tar") as archive:
         assert [b"after\n"] == [archive.extractfile(one).read() for one in archive if one.isfile()]
-    cli.run("volume", "aside", "rm", aside["name"], "--yes")
-    assert aside not in cli.rows("volume", "aside", "ls")
+    cli.run("volume", "aside", "rm", retained["name"], "--yes")
+    assert retained not in cli.rows("volume", "aside", "ls")
 
 
 def test_the_volume_groups_of_two_hosts_become_one_and_take_over_together(scene: Scene) -> None:

@@ -33,7 +33,7 @@ BITES: dict[Mistake, tuple[int, str]] = {
     standbys.renews_while_seized: (44, TWO),
     standbys.drops_the_deputy: (38, "although the faults are harmless"),
     standbys.begins_empty: (3, "with other data: 0 writes"),
-    standbys.keeps_nothing_aside: (3, "has not kept the writes"),
+    standbys.retains_nothing: (3, "has not kept the writes"),
     standbys.keeps_all_snapshots: (1, "snapshots pile up"),
     standbys.never_promises: (1, "although the faults are harmless"),
     standbys.reports_no_standby_problem: (6, "all (is|was) well"),

@@ -5,7 +5,7 @@ from textwrap import dedent
 from typing import Any
 
 import pytest
-from attrs import evolve
+from attrs import evolve, fields_dict
 
 from meshswarm.calls import known_tables
 from meshswarm.calls.known_tables import KnownTables
@@ -68,6 +68,12 @@ def test_news_lists_all_that_was_added_since_the_release_before():
     for name, parts in released["classes"].items():
         added |= {f"{name}.{part}": "part" for part in NOW["classes"][name].keys() - parts.keys()}
     assert listed == added
+
+
+def test_news_names_attributes_as_the_code_does():
+    """A stored name would pass the test above, and yet reach older managers."""
+    for cls, names in NEWS.attributes.items():
+        assert names <= fields_dict(cls).keys()
 
 
 def _report(status: TaskStatus) -> ReportTasks:

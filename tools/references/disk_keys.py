@@ -2,8 +2,8 @@
 
 from meshswarm.cli.disks.prune_plan import Finding
 from meshswarm.cli.disks.volume_copies import Copies
+from meshswarm.cli.volumes.retained_data import retained_row
 from meshswarm.cli.volumes.standby import snapshot_row
-from meshswarm.cli.volumes.standby_asides import aside_row
 from tools.references.source import keys_of
 
 _PLACE = {
@@ -60,7 +60,7 @@ SECTIONS = (
     (
         "Retained data",
         "`volume aside ls`",
-        keys_of(aside_row),
+        keys_of(retained_row),
         {
             "name": "The name for `volume aside save`",
             "volumes": "The volumes that it contains",

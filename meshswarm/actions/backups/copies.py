@@ -24,7 +24,13 @@ from meshswarm.model import volume_backup
 from meshswarm.model.backup import Origin, OriginKind
 from meshswarm.model.backup_messages import LIST_REPLACED, REMOVE_REPLACED, Replaced
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby_messages import ASIDES, REMOVE_ASIDE, SNAPSHOT_SIZES, Aside, AsideOrder
+from meshswarm.model.standby_messages import (
+    LIST_RETAINED,
+    REMOVE_RETAINED,
+    SNAPSHOT_SIZES,
+    RetainedData,
+    RetainedOrder,
+)
 from meshswarm.model.volume_backup import KeptBackup
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.streams import has_pool
@@ -48,8 +54,8 @@ async def gathered(
     pools = [one for one in engines if has_pool(one)]
     primaries = {row.primary for row in view.volume_sets.values() if row.kept and with_sizes}
     async with asyncio.TaskGroup() as group:
-        asides = group.create_task(
-            ask_nodes(client, pools, ASIDES, list[Aside], ANSWER_S), name="asides"
+        retained_data = group.create_task(
+            ask_nodes(client, pools, LIST_RETAINED, list[RetainedData], ANSWER_S), name="asides"
         )
         replaced = group.create_task(
             ask_nodes(client, engines, LIST_REPLACED, list[Replaced], ANSWER_S), name="replaced"
@@ -59,11 +65,13 @@ async def gathered(
         )
         measuring = (node for node in engines if node.id in primaries)
         sizes, _ = await ask_nodes(client, measuring, SNAPSHOT_SIZES, dict[str, dict[str, int]])
-    silent = asides.result()[1] | replaced.result()[1] | files.result()[1]
+    silent = retained_data.result()[1] | replaced.result()[1] | files.result()[1]
     for name, why in sorted(silent.items()):
         tell(warning(f"the copies on {name} are not known: {why}"))
     by_key = {key: one for own in sizes.values() for key, one in own.items()}
-    return all_copies(view, asides.result()[0], replaced.result()[0], files.result()[0], by_key)
+    return all_copies(
+        view, retained_data.result()[0], replaced.result()[0], files.result()[0], by_key
+    )
 
 
 def full_name(view: View, copies: Sequence[Copy], text: str) -> str:
@@ -113,7 +121,7 @@ async def remove(client: Client, copy: Copy) -> None:
     if origin.kind is OriginKind.FILE:
         await call(volume_backup.REMOVE, origin.key)
     elif origin.kind is OriginKind.ASIDE:
-        await call(REMOVE_ASIDE, codec.unstructure(AsideOrder(id=origin.key, volumes=names)))
+        await call(REMOVE_RETAINED, codec.unstructure(RetainedOrder(id=origin.key, volumes=names)))
     else:
         for name in names:
             await call(REMOVE_REPLACED, codec.unstructure(Replaced(name=name, transfer=origin.key)))

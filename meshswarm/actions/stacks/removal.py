@@ -15,7 +15,7 @@ from meshswarm.errors import Conflict, Unavailable
 from meshswarm.features.compose_projects.messages import Question
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.node import Node
-from meshswarm.model.volume_transfer import ASIDE, staged_name
+from meshswarm.model.volume_transfer import RETAINED_NAME, staged_name
 from meshswarm.store.lookups.backups import is_trial, restores_under_way
 from meshswarm.store.lookups.disks import TABLES, Needs, can_mean, held_on
 from meshswarm.store.lookups.owners import VOLUME, Owners
@@ -135,7 +135,7 @@ async def _delete(client: Client, node: Node, item: Item, tell: Tell) -> None:
     async def attempt() -> None:
         view = await client.read(*TABLES)
         # The user has agreed to the removal, so no kept revision holds the volume back.
-        force = bool(ASIDE.fullmatch(item.id)) or Needs(view).is_only_for_rollbacks(item.id)
+        force = bool(RETAINED_NAME.fullmatch(item.id)) or Needs(view).is_only_for_rollbacks(item.id)
         await remove(client, view, node, item, force=force, tell=tell)
 
     for pause_s in PAUSES_S:

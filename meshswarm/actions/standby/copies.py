@@ -10,13 +10,13 @@ from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import whole_of
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.standby_messages import (
-    ASIDES,
-    READ_ASIDE,
-    REMOVE_ASIDE,
+    LIST_RETAINED,
+    READ_RETAINED,
+    REMOVE_RETAINED,
     STATUS,
-    Aside,
-    AsideOrder,
     CopyStatus,
+    RetainedData,
+    RetainedOrder,
     Statuses,
 )
 from meshswarm.store.lookups.streams import has_pool
@@ -40,21 +40,23 @@ async def copy_statuses(client: Client, view: View, limit_s: float | None = None
     return {(key, on): one for on, found in answers.items() for key, one in found.items()}
 
 
-async def asides(client: Client, view: View) -> tuple[list[tuple[Node, Aside]], dict[str, str]]:
+async def retained_data(
+    client: Client, view: View
+) -> tuple[list[tuple[Node, RetainedData]], dict[str, str]]:
     """Return the nodes' retained data, the newest first, and why others gave no answer."""
     nodes = (node for node in view.nodes.values() if has_pool(node))
-    answers, silent = await ask_nodes(client, nodes, ASIDES, list[Aside])
+    answers, silent = await ask_nodes(client, nodes, LIST_RETAINED, list[RetainedData])
     found = [(view.nodes[on], one) for on, own in answers.items() for one in own]
     return sorted(found, key=lambda pair: (-pair[1].at_ms, pair[0].name)), silent
 
 
-async def read_aside(
-    client: Client, node: Node, aside: Aside, volume: str
+async def read_retained(
+    client: Client, node: Node, retained: RetainedData, volume: str
 ) -> AsyncGenerator[bytes]:
     """Yield the tar archive of a retained volume. Raises `Unavailable` if it is cut off."""
-    order = codec.unstructure(AsideOrder(id=aside.id, volumes=(volume,)))
+    order = codec.unstructure(RetainedOrder(id=retained.id, volumes=(volume,)))
     length, announced = 0, None
-    async with (await client.reach(node.id)).stream(READ_ASIDE, order) as chunks:
+    async with (await client.reach(node.id)).stream(READ_RETAINED, order) as chunks:
         async for chunk in chunks:
             if (announced := chunk.body) is None:
                 length += len(piece := whole_of(chunk))
@@ -63,10 +65,10 @@ async def read_aside(
         raise Unavailable(f"{node.name} has not sent all of {volume}", hint="try again")
 
 
-async def remove_aside(client: Client, node: Node, aside: Aside) -> None:
+async def remove_retained(client: Client, node: Node, retained: RetainedData) -> None:
     """Delete retained data, with all of its volumes."""
-    order = codec.unstructure(AsideOrder(id=aside.id, volumes=aside.volumes))
-    await (await client.reach(node.id)).call(REMOVE_ASIDE, order, timeout_s=REMOVE_S)
+    order = codec.unstructure(RetainedOrder(id=retained.id, volumes=retained.volumes))
+    await (await client.reach(node.id)).call(REMOVE_RETAINED, order, timeout_s=REMOVE_S)
 
 
 async def ask_nodes[T](

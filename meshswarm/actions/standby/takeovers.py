@@ -8,7 +8,7 @@ from attrs import evolve, frozen
 
 from meshswarm.actions.checks.standby import why_unfit
 from meshswarm.actions.events import Accepted, Tell, ignore, info
-from meshswarm.actions.standby.copies import asides, copy_statuses
+from meshswarm.actions.standby.copies import copy_statuses, retained_data
 from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, views, wait
 from meshswarm.client import Client
@@ -300,7 +300,7 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
     row = volume_group_with(view, volume)
     if (lost := way_back_of(view, row)) is None:
         raise _no_way_back(view, row)
-    kept, _ = await asides(client, view)
+    kept, _ = await retained_data(client, view)
     if (lost.source, row.id, lost.epoch) not in {
         (on.id, one.group_id, one.epoch) for on, one in kept
     }:

@@ -256,7 +256,7 @@ async def begin_restore(client: Client, upload: Upload, target: NodeId) -> NodeI
             source=target,
             target=target,
             replaces=lost,
-            keeps_aside=managers_know(view, WITH_SAFE_DEFAULTS),
+            retains=managers_know(view, WITH_SAFE_DEFAULTS),
         )
     )
     return lost

@@ -199,18 +199,18 @@ def _write(
     path: Path, content: bytes, mode: int, uid: int | None = None, gid: int | None = None
 ) -> None:
     """Replace a file in one step. It has its mode and owner from the start."""
-    aside = path.with_name(f".{path.name}.new")
-    aside.unlink(missing_ok=True)
-    descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
+    temporary = path.with_name(f".{path.name}.new")
+    temporary.unlink(missing_ok=True)
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
     try:
         with open(descriptor, "wb") as file:
             file.write(content)
             if uid is not None or gid is not None:
                 os.fchown(descriptor, -1 if uid is None else uid, -1 if gid is None else gid)
             os.fchmod(descriptor, mode)
-        aside.replace(path)
+        temporary.replace(path)
     except OSError:
-        aside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise
 
 
@@ -269,19 +269,19 @@ def replace(path: Path, archive: bytes) -> None:
 
     :raises RuntimeFailure: if the archive cannot be read, or names a path outside the folder.
     """
-    aside = path.with_name(f".{path.name}.new")
-    clear(aside)
-    aside.mkdir()
+    temporary = path.with_name(f".{path.name}.new")
+    clear(temporary)
+    temporary.mkdir()
     try:
         with tarfile.open(fileobj=io.BytesIO(archive)) as packed:
-            _unpack(packed, aside)
+            _unpack(packed, temporary)
     except tarfile.TarError as error:
-        clear(aside)
+        clear(temporary)
         message = f"a folder of the project cannot be unpacked: {error}"
         raise RuntimeFailure(Reason.MOUNT_FAILED, message) from error
-    aside.chmod(0o755)
+    temporary.chmod(0o755)
     clear(path)
-    aside.rename(path)
+    temporary.rename(path)
 
 
 def clear(path: Path) -> None:

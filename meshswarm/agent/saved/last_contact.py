@@ -8,7 +8,7 @@ from pathlib import Path
 
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.procfs import boot_id
-from meshswarm.agent.saved.state_keys import write_aside
+from meshswarm.agent.saved.state_keys import write_atomically
 
 boot_ms = procfs.boot_ms
 
@@ -32,5 +32,5 @@ class ContactFile:
         """Note the last contact; raise OSError if that fails."""
         if contact_ms != self._saved_ms:
             self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            write_aside(self._path, f"{boot_id()} {contact_ms}\n".encode())
+            write_atomically(self._path, f"{boot_id()} {contact_ms}\n".encode())
             self._saved_ms = contact_ms

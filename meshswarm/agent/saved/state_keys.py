@@ -25,17 +25,17 @@ NAME = "keys"
 """The name of the key file in the agent's data directory."""
 
 
-def write_aside(path: Path, data: bytes) -> None:
+def write_atomically(path: Path, data: bytes) -> None:
     """Replace a file by one with this content, in one step; only its owner can read it.
 
     The file is not synced. After a power failure it may have the old content or none, so readers
     must be able to do without it.
     """
-    aside = path.with_name(path.name + ".new")
-    descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    temporary = path.with_name(path.name + ".new")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     with open(descriptor, "wb") as file:
         file.write(data)
-    aside.replace(path)
+    temporary.replace(path)
 
 
 class StateKeys:
@@ -65,7 +65,7 @@ class StateKeys:
     def _write(self, path: Path, data: bytes) -> None:
         if self._file is not None:
             data = self._file.newest.sealed(data, _place_of(path))
-        write_aside(path, data)
+        write_atomically(path, data)
 
 
 class LockableKeys(StateKeys):
@@ -131,7 +131,7 @@ class LockableKeys(StateKeys):
     def _new_in_memory(self) -> DataKey:
         secret = os.urandom(SECRET_BYTES)
         self._memory.make()
-        write_aside(self._memory.state_key, secret)
+        write_atomically(self._memory.state_key, secret)
         return wrapping_key(secret)
 
 

@@ -13,7 +13,7 @@ from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import size
 from meshswarm.model.host_data import literal
-from meshswarm.model.volume_transfer import aside_name, staged_name
+from meshswarm.model.volume_transfer import retained_name, staged_name
 
 
 def scratch_of(path: Path) -> Path:
@@ -46,19 +46,21 @@ def check(path: Path, transfer_id: str) -> None:
 
 def swap(path: Path, transfer_id: str) -> None:
     """Give the path its staged data, and retain its present data."""
-    staged, aside = (Path(named(str(path), transfer_id)) for named in (staged_name, aside_name))
+    staged, retained = (
+        Path(named(str(path), transfer_id)) for named in (staged_name, retained_name)
+    )
     if not staged.exists():  # an earlier attempt has renamed it
         return
     if _stays(path):
-        if not aside.exists():
-            scratch_of(aside).mkdir(exist_ok=True)
-            folders.replace(scratch_of(aside), path, may_link=False)
-            scratch_of(aside).rename(aside)
-            folders.sync(aside)
+        if not retained.exists():
+            scratch_of(retained).mkdir(exist_ok=True)
+            folders.replace(scratch_of(retained), path, may_link=False)
+            scratch_of(retained).rename(retained)
+            folders.sync(retained)
         folders.replace(path.resolve(), staged, may_link=False)
     else:
-        if path.exists() and not aside.exists():
-            path.rename(aside)
+        if path.exists() and not retained.exists():
+            path.rename(retained)
         staged.rename(path)
         folders.sync(path)
 

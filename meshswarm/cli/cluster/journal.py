@@ -94,7 +94,7 @@ def lines(report: Report) -> list[str]:
         ),
         ("log", size(report.log_bytes)),
         ("opened", count(report.incarnation, "time")),
-        *(("retained", name) for name in report.moved_aside),
+        *(("retained", name) for name in report.retained),
         *(("damaged", fault) for fault in report.faults),
         *(("harmless", note) for note in report.notes),
         *([("diverged", report.diverged)] if report.diverged else []),

@@ -56,7 +56,7 @@ def written(path: Path) -> Iterator[BinaryIO]:
             with path.open("wb") as file:
                 yield file
         else:
-            with _aside(path) as file:
+            with _temporary(path) as file:
                 yield file
     except BrokenPipeError:
         raise
@@ -100,15 +100,15 @@ def _fatal_signals() -> list[signal.Signals]:
 
 
 @contextmanager
-def _aside(path: Path) -> Iterator[BinaryIO]:
-    aside = path.with_name(f".{path.name}.{os.getpid()}.part")
-    with _removed_at_the_end(aside):
-        descriptor = os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+def _temporary(path: Path) -> Iterator[BinaryIO]:
+    temporary = path.with_name(f".{path.name}.{os.getpid()}.part")
+    with _removed_at_the_end(temporary):
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         with open(descriptor, "wb") as file:
             yield file
             file.flush()
             os.fsync(file.fileno())
-        aside.rename(path)
+        temporary.rename(path)
     sync_folder(path.parent)
 
 

@@ -17,6 +17,7 @@ from meshswarm.cluster.journal.scan import Contents, segment_numbers
 from meshswarm.cluster.journal.segments import log_bytes
 from meshswarm.cluster.snapshots.files import SnapshotName, check_snapshot
 from meshswarm.errors import Corrupt, Denied, NotFound, Unavailable
+from meshswarm.formats.codec import stored_as
 from meshswarm.ids import ClusterId, Index, NodeId, Term
 from meshswarm.raft.types import HardState
 
@@ -39,6 +40,7 @@ class SnapshotFile:
     is_readable: bool
 
 
+@stored_as(retained="moved_aside")
 @frozen(kw_only=True)
 class Report:
     """The content of a journal. The journal is sound without `faults`, `damage` and `diverged`."""
@@ -62,7 +64,7 @@ class Report:
     """Newest first."""
     log_bytes: int
     """Including the space reserved for later segments."""
-    moved_aside: tuple[str, ...]
+    retained: tuple[str, ...]
     """Damaged logs that the node keeps but does not use."""
     diverged: str
     """Why no node may start on this journal: its state differed from the others'. Empty if one
@@ -230,7 +232,7 @@ def _report(
         last_term=entries[-1].term if entries else None,
         snapshots=tuple(reversed(files)),
         log_bytes=log_bytes(directory),
-        moved_aside=tuple(sorted(path.name for path in directory.glob("*.damaged*"))),
+        retained=tuple(sorted(path.name for path in directory.glob("*.damaged*"))),
         diverged=read_note(directory) or "",
         damage=head.damage if head else "",
         faults=faults,

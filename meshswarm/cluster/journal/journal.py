@@ -303,7 +303,9 @@ class Journal:
         self._saving = True
         try:
             slowly = unhurried(self._until_closed(slices), SNAPSHOT_SHARE)
-            stored = await self._in(self._archivist, partial(self._write_aside, meta, slowly))
+            stored = await self._in(
+                self._archivist, partial(self._write_snapshot_file, meta, slowly)
+            )
             await self._in_writer(partial(self._adopt, meta, keep))
             await self._in(self._archivist, self._prune_snapshots)
             await self._in(self._archivist, self._tidy_log)
@@ -360,7 +362,7 @@ class Journal:
             self._log.use_key(key)
             self._write_head(self._files.head)
 
-    def _write_aside(self, meta: SnapshotMeta, slices: Iterable[bytes]) -> Stored:
+    def _write_snapshot_file(self, meta: SnapshotMeta, slices: Iterable[bytes]) -> Stored:
         try:
             return write_snapshot(self._directory, self._cluster_id, meta, slices, self.key)
         except OSError as error:

@@ -108,12 +108,12 @@ class MarkFile:
     @staticmethod
     def create(path: Path, mark: Mark) -> MarkFile:
         """Create a mark, which replaces an old one. It is durable when this returns."""
-        aside = path.with_suffix(".tmp")
-        with aside.open("wb") as file:
+        temporary = path.with_suffix(".tmp")
+        with temporary.open("wb") as file:
             file.write(bytes(2 * SLOT_BYTES))
-        made = MarkFile(aside, mark.cluster_id, mark.node_id)
+        made = MarkFile(temporary, mark.cluster_id, mark.node_id)
         made.write(mark.head.counter, head_bytes(mark.head), sync=True)
-        aside.rename(path)
+        temporary.rename(path)
         sync_directory(path.parent)
         return made
 

@@ -418,11 +418,11 @@ def _start_again(
     # Write the mark first. After a crash it still has term and vote, and shows that the old log
     # is outdated.
     MarkFile.create(directory / MARK, Mark(identity.cluster_id, identity.node_id, head)).close()
-    _move_aside(directory)
+    _move_to_retained(directory)
     Log.create(directory, identity, head, key)
 
 
-def _move_aside(directory: Path) -> None:
+def _move_to_retained(directory: Path) -> None:
     """Move the damaged log to a folder of its own, the first segments first."""
     numbers = segment_numbers(directory)
     if not numbers:

@@ -44,19 +44,21 @@ class Renewal:
         self._keys = keys
         self._is_closed = is_closed
 
-    async def run(self, in_writer: InThread, aside: InThread) -> None:
+    async def run(self, in_writer: InThread, in_background: InThread) -> None:
         """Replace all files with other keys. `in_writer` runs jobs in the thread that writes to the
-        log, and `aside` in another one.
+        log, and `in_background` in another one.
 
         Raises `Unavailable` if the disk refuses a copy, for example for lack of space.
         """
         for segment in await in_writer(lambda: self._log.outdated):
-            copy = await aside(partial(self._copied, segment))
+            copy = await in_background(partial(self._copied, segment))
             if copy is not None:
                 await in_writer(partial(self._log.replace, copy))
-        for name in await aside(partial(list_snapshots, self._directory)):
-            await aside(partial(self._tried, partial(self._renew_snapshot, name)))
-        await aside(partial(self._tried, lambda: self._keys.keep(used_keys(self._directory))))
+        for name in await in_background(partial(list_snapshots, self._directory)):
+            await in_background(partial(self._tried, partial(self._renew_snapshot, name)))
+        await in_background(
+            partial(self._tried, lambda: self._keys.keep(used_keys(self._directory)))
+        )
 
     def _copied(self, segment: Segment) -> Copy | None:
         newest = self._keys.newest

@@ -100,14 +100,14 @@ class Log:
     def create(directory: Path, identity: Identity, head: Head, key: DataKey | None = None) -> None:
         """Create a log whose first commit has `head`. It is durable when this returns."""
         segment, start = new_segment(1, identity, key)
-        aside = directory / "spare-1"
-        descriptor = _opened(aside)
+        temporary = directory / "spare-1"
+        descriptor = _opened(temporary)
         try:
             _write_all(descriptor, (start, *record_bytes(segment, head_bytes(head), ())), 0)
             sync_file(descriptor)
         finally:
             os.close(descriptor)
-        aside.rename(directory / segment_name(1))
+        temporary.rename(directory / segment_name(1))
         sync_directory(directory)
 
     # --- writing --------------------------------------------------------------------------------

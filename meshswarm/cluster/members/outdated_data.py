@@ -36,13 +36,13 @@ def note_outdated(directory: Path, told_by: str) -> Outdated:
     )
 
 
-def set_outdated_aside(directory: Path) -> None:
+def retain_outdated(directory: Path) -> None:
     """Rename the journal's directory if its data is outdated."""
     if not (directory / NOTE).is_file():
         return
     number = 1
-    while (aside := directory.with_name(f"{directory.name}.outdated-{number}")).exists():
+    while (retained := directory.with_name(f"{directory.name}.outdated-{number}")).exists():
         number += 1
-    directory.rename(aside)
+    directory.rename(retained)
     sync_directory(directory.parent)
-    log.warning("moved outdated data to %s: remove it if nobody needs it", aside)
+    log.warning("moved outdated data to %s: remove it if nobody needs it", retained)

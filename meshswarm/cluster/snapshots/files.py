@@ -117,11 +117,11 @@ def write_snapshot(
     The file is durable when this returns. Raises `OSError`.
     """
     path = directory / str(SnapshotName(meta.index, meta.term))
-    aside = path.with_name(f"{path.name}.tmp")
+    temporary = path.with_name(f"{path.name}.tmp")
     digest, unsynced = hashlib.blake2b(digest_size=DIGEST_BYTES), 0
     header = header_bytes(cluster_id, meta)
     try:
-        with aside.open("wb", buffering=0) as file:
+        with temporary.open("wb", buffering=0) as file:
             out = sealed_file.writer(file.fileno(), key, header)
             for piece in _pieces(header, slices):
                 digest.update(piece)
@@ -134,9 +134,9 @@ def write_snapshot(
             out.finish()
             sync_file(file.fileno())
     except OSError:
-        aside.unlink(missing_ok=True)  # it only takes space, which may be what was missing
+        temporary.unlink(missing_ok=True)  # it only takes space, which may be what was missing
         raise
-    aside.rename(path)
+    temporary.rename(path)
     sync_directory(directory)
     return Stored(meta, out.size, digest.digest())
 
@@ -170,11 +170,11 @@ def renew_snapshot(path: Path, name: SnapshotName, ring: KeyRing, key: DataKey) 
 
     Raises `OSError`, and `Corrupt` if the file is damaged.
     """
-    aside = path.with_name(f"{path.name}.tmp")
+    temporary = path.with_name(f"{path.name}.tmp")
     try:
         with (
             sealed_file.open_sealed(path, ring, str(name)) as old,
-            aside.open("wb", buffering=0) as new,
+            temporary.open("wb", buffering=0) as new,
         ):
             about = next(_frames(old, name, path), b"")
             old.seek(0)
@@ -185,9 +185,9 @@ def renew_snapshot(path: Path, name: SnapshotName, ring: KeyRing, key: DataKey) 
             out.finish()
             sync_file(new.fileno())
     except OSError, Corrupt:
-        aside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise
-    aside.rename(path)
+    temporary.rename(path)
     sync_directory(path.parent)
 
 

@@ -57,12 +57,12 @@ def _parse_plain(
     plain: bytes, file: str, outer: Variables, before: Mapping[str, str]
 ) -> dict[str, str]:
     """Return the variables of the opened file. The usual messages would quote parts of values."""
-    aside = Report(file)
-    found = dotenv.parse(plain, aside, file=file, outer=outer, before=before)
-    if aside.lines:
+    separate = Report(file)
+    found = dotenv.parse(plain, separate, file=file, outer=outer, before=before)
+    if separate.lines:
         raise Invalid(
             f"the SOPS file {file} has a malformed line, or a `$` that names no usable variable",
-            where=f"{file}:{aside.lines[0]}",
+            where=f"{file}:{separate.lines[0]}",
             hint="write NAME='VALUE' with single quotes, in `sops edit`",
         )
     return found

@@ -148,7 +148,7 @@ class EvenBranch(Branch):
         self._tasks, self._most = dict(tasks), most
         self._levels = Counter(self._tasks.values())
         self._lowest = min(self._levels, default=0)
-        self._aside: list[tuple[Key, str]] = []
+        self._skipped: list[tuple[Key, str]] = []
 
     def __bool__(self) -> bool:
         """Return whether a node may have a task now."""
@@ -164,14 +164,14 @@ class EvenBranch(Branch):
         self._levels[count + 1] += 1
         if count == self._lowest and not self._levels[count]:
             self._lowest += 1  # the last value at the lowest level has just moved up by one
-            for one in self._aside:
+            for one in self._skipped:
                 heapq.heappush(self._heap, one)
-            self._aside.clear()
+            self._skipped.clear()
 
     def _ready(self) -> list[tuple[Key, str]]:
         heap = super()._ready()
         while heap and self._tasks[heap[0][1]] + 1 - self._lowest > self._most:
-            self._aside.append(heapq.heappop(heap))
+            self._skipped.append(heapq.heappop(heap))
         return heap
 
 

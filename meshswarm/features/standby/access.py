@@ -6,14 +6,14 @@ from meshswarm.formats import codec
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.postgres import EXAMINE, FOLLOW, Examination
 from meshswarm.model.standby_messages import (
-    ASIDES,
+    LIST_RETAINED,
     POLL,
-    READ_ASIDE,
-    REMOVE_ASIDE,
+    READ_RETAINED,
+    REMOVE_RETAINED,
     SEND,
     SNAPSHOT_SIZES,
     STATUS,
-    AsideOrder,
+    RetainedOrder,
 )
 from meshswarm.store.command_access import Touched, check_stacks
 from meshswarm.store.view import View
@@ -27,7 +27,7 @@ def _speaks_for_itself(view: View, call: NodeCall) -> None:
 
 def _check_volumes(view: View, call: NodeCall) -> None:
     """The node checks that the order touches no other volumes than those that it names."""
-    volumes = codec.structure(call.body, AsideOrder).volumes
+    volumes = codec.structure(call.body, RetainedOrder).volumes
     if call.peer.access.stacks and not volumes:
         raise Denied(f"{call.peer.name} may only use the volumes of its stacks")
     check_stacks(
@@ -48,12 +48,12 @@ METHODS = {
         need=Need(AccessRole.DEPLOY, "examining a database"), check_client=_check_examined
     ),
     STATUS: NodeMethod(need=Need(AccessRole.VIEW)),
-    ASIDES: NodeMethod(need=Need(AccessRole.VIEW)),
+    LIST_RETAINED: NodeMethod(need=Need(AccessRole.VIEW)),
     SNAPSHOT_SIZES: NodeMethod(need=Need(AccessRole.VIEW)),
-    READ_ASIDE: NodeMethod(
+    READ_RETAINED: NodeMethod(
         need=Need(AccessRole.DEPLOY, "reading retained data"), check_client=_check_volumes
     ),
-    REMOVE_ASIDE: NodeMethod(
+    REMOVE_RETAINED: NodeMethod(
         need=Need(AccessRole.DEPLOY, "removing retained data"),
         check_client=_check_volumes,
     ),

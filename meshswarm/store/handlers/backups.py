@@ -339,7 +339,7 @@ def _swap(transaction: Transaction, row: Restore) -> None:
         target=row.node_id,
         replaces=row.replaces,
         folders=row.folders,
-        keeps_aside=True,
+        retains=True,
         paths=row.paths,
     )
     transfers.add(transaction, transfer)

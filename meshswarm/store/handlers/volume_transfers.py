@@ -75,7 +75,7 @@ def begin(transaction: Transaction, command: BeginTransfer) -> Effects:
         source=command.source,
         target=command.target,
         replaces=command.replaces,
-        keeps_aside=command.keeps_aside,
+        retains=command.retains,
     )
     return add(transaction, row)
 

@@ -17,7 +17,7 @@ from meshswarm.model.disk_use import Item, ItemKind, id_key, images_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
-from meshswarm.model.volume_transfer import ASIDE, staged_name
+from meshswarm.model.volume_transfer import RETAINED_NAME, staged_name
 from meshswarm.store.lookups.standby import group_among
 from meshswarm.store.lookups.volume_transfers import title_of, transfer_using
 from meshswarm.store.lookups.volumes import names_on
@@ -118,8 +118,8 @@ class Needs:
 
         The revisions of a removed stack do not count, so its volumes can go as they do in Docker.
         """
-        if aside := ASIDE.fullmatch(volume):
-            return [f"a return to {aside[1]} as it was before a restore"]
+        if retained := RETAINED_NAME.fullmatch(volume):
+            return [f"a return to {retained[1]} as it was before a restore"]
         found = (users for source, users in self._volumes.items() if can_mean(source, volume))
         stacks = (stack for stack in self.stacks_with(volume) if stack in self._view.stacks)
         users = _without_repeats(set[str]().union(*found))

@@ -15,7 +15,7 @@ from meshswarm.model.volume_transfer import (
     TransferKind,
     TransferPhase,
     VolumeTransfer,
-    aside_name,
+    retained_name,
     staged_name,
 )
 from meshswarm.store.lookups.standby import specs_standing_by
@@ -34,7 +34,9 @@ def transfer_using(view: View, node_id: NodeId, name: str) -> VolumeTransfer | N
     for row in unfinished(view):
         if name in row.names and row.locks(node_id):
             return row
-        own = tuple(named(one, row.id) for one in row.names for named in (staged_name, aside_name))
+        own = tuple(
+            named(one, row.id) for one in row.names for named in (staged_name, retained_name)
+        )
         if node_id == row.target and name.removesuffix(BEGUN) in own:
             return row
     return None

@@ -2,10 +2,12 @@
 
 from attrs import frozen
 
+from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 
 
+@stored_as(retains="keeps_aside")
 @frozen(kw_only=True)
 class BeginTransfer:
     """Begin a transfer. Repeating the command renews the deadline of a backup."""
@@ -17,7 +19,7 @@ class BeginTransfer:
     target: NodeId
     replaces: NodeId | None = None
     """In a restore, the lost node whose slots get the restored volumes."""
-    keeps_aside: bool = False
+    retains: bool = False
     """Whether a restore retains the data that it replaces."""
 
 

@@ -13,7 +13,7 @@ from meshswarm.cli.main import main
 from meshswarm.errors import Conflict
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.model.task import TaskState
-from meshswarm.model.volume_transfer import aside_name
+from meshswarm.model.volume_transfer import retained_name
 from meshswarm.store.lookups.stopped import LABEL, started
 from tests.support.fake_cluster import FakeClient, cluster_of, running, service, with_task
 
@@ -144,14 +144,14 @@ def test_down_deletes_only_the_volumes_that_the_stack_has_to_itself(shop, monkey
         Path("compose.yaml").write_text(f"services: {{db: {db}}}\nvolumes: {volumes}")
         assert shop(f"deploy -d -p {stack}") == 0
     refusals = [Conflict("its container is not removed yet")]
-    aside = aside_name("shop_data", "abc-1")
-    names, removed = ["shop_data", aside, "shop_shared", "shop_given", "shop_x_data"], []
+    retained = retained_name("shop_data", "abc-1")
+    names, removed = ["shop_data", retained, "shop_shared", "shop_given", "shop_x_data"], []
 
     async def survey(*_):
         return Survey({"idn1": [Item(kind=ItemKind.VOLUME, id=one, is_own=True) for one in names]})
 
     async def remove(client, view, node, item, force, tell):
-        assert force == (item.id == aside)
+        assert force == (item.id == retained)
         if refusals:
             raise refusals.pop()
         removed.append(item.id)
@@ -159,7 +159,7 @@ def test_down_deletes_only_the_volumes_that_the_stack_has_to_itself(shop, monkey
     monkeypatch.setattr("meshswarm.actions.stacks.removal.survey", survey)
     monkeypatch.setattr("meshswarm.actions.stacks.removal.remove", remove)
     assert (shop("down -v"), removed, list(shop.specs())) == (3, [], ["db"])
-    assert (shop("down -v -y"), removed) == (0, ["shop_data", aside])
+    assert (shop("down -v -y"), removed) == (0, ["shop_data", retained])
 
 
 def test_options_after_compose_choose_the_project(shop, capsys):

@@ -40,7 +40,7 @@ class Cluster(FakeClient):
     def __init__(self, folder, capsys):
         super().__init__(evolve(cluster_of("n1", "n2", "n3"), clock_ms=SINCE_MS))
         self.folder, self.capsys, self.links, self.on_change = folder, capsys, [self], self._second
-        self.down, self.hanging, self.asides = set(), set(), {}
+        self.down, self.hanging, self.retained_data = set(), set(), {}
         self.copy_state, self.age_ms, self.takes_snapshots = CopyState.WHOLE, 0, True
         self.started = []
         """The service, the image and the epoch of the first set for each task that has started."""
@@ -169,16 +169,16 @@ class _Agent:
         if method == messages.STATUS:
             status = codec.unstructure(messages.CopyStatus(lag_ms=1_500))
             return Reply(dict.fromkeys(self.cluster.view.volume_sets, status))
-        if method == messages.REMOVE_ASIDE:
-            del self.cluster.asides[self.name]
+        if method == messages.REMOVE_RETAINED:
+            del self.cluster.retained_data[self.name]
         else:
-            assert method in (messages.ASIDES, REMOVE_METHOD)
-        own = self.cluster.asides.get(self.name)
+            assert method in (messages.LIST_RETAINED, REMOVE_METHOD)
+        own = self.cluster.retained_data.get(self.name)
         return Reply([codec.unstructure(own[0])] if own else [])
 
     @asynccontextmanager
     async def stream(self, method, body):
-        yield _chunks(*(() if method == LIST_METHOD else self.cluster.asides[self.name][1]))
+        yield _chunks(*(() if method == LIST_METHOD else self.cluster.retained_data[self.name][1]))
 
 
 async def _chunks(*chunks):

@@ -11,7 +11,7 @@ from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.features.pools.decide import kept_nodes
 from meshswarm.mesh.requests import Chunk
 from meshswarm.model.standby import CopyState, PoolFacts, TakeoverKind
-from meshswarm.model.standby_messages import Aside
+from meshswarm.model.standby_messages import RetainedData
 from meshswarm.store.topics.standby import CancelTakeover
 from tests.cli.volumes.standby_cluster import DB
 
@@ -138,10 +138,10 @@ def test_a_restore_that_is_given_up_is_an_error(guarded):
     assert "it stalled" in guarded.err
 
 
-def test_data_that_is_kept_aside_is_saved_only_as_a_whole_and_removed(cluster):
-    aside = Aside(id="s.1.5", group_id="s", epoch=1, volumes=("t_data",), at_ms=5)
+def test_data_that_is_retained_is_saved_only_as_a_whole_and_removed(cluster):
+    retained = RetainedData(id="s.1.5", group_id="s", epoch=1, volumes=("t_data",), at_ms=5)
     pieces = [Chunk(None, (b"ta",)), Chunk(None, (b"r",))]
-    cluster.asides, cluster.down = {"n2": (aside, pieces)}, {"n3"}
+    cluster.retained_data, cluster.down = {"n2": (retained, pieces)}, {"n3"}
     assert [("s.1.5", "n2")] == [(r["name"], r["node"]) for r in cluster.rows("volume aside ls")]
     assert "no answer from n3" in cluster.err
     file = cluster.folder / "data.tar"

@@ -134,7 +134,7 @@ def test_a_primary_that_returns_in_time_keeps_its_volume_group_and_its_task() ->
     assert ({"db.1": "a"}, 1) == (world.running(), len(world.view.tasks))
 
 
-def test_a_primary_that_returns_too_late_keeps_its_data_aside() -> None:
+def test_a_primary_that_returns_too_late_retains_its_data() -> None:
     world = _lose_primary(StandbyWorld.with_db())
     world.offer(B)
     world.revive(A)

@@ -12,7 +12,7 @@ from meshswarm.features.backup.decide.trials import trial_spec
 from meshswarm.model.backup import EXCLUDE, BackupPlan, Keep, Part, PartKind, RestorePhase
 from meshswarm.model.network import NetworkMode, Port
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.model.volume_transfer import TransferPhase, aside_name, staged_name
+from meshswarm.model.volume_transfer import TransferPhase, retained_name, staged_name
 from meshswarm.reports.event_history import past
 from meshswarm.reports.feature_events import backup_events
 from meshswarm.store.commands import PutSecretsKey
@@ -276,12 +276,12 @@ def test_only_the_present_attempt_swaps_and_a_swap_is_not_cancelled():
         assert world.propose(evolve(swap, phase=phase)).error
 
 
-def test_a_prune_spares_staged_data_and_data_that_is_kept_aside():
+def test_a_prune_spares_staged_data_and_data_that_is_retained():
     world = World()
     world.back_up()
     row = world.begin("db")
     assert claims(world.view, A.id, staged_name("data", row.staging)) == ["the restore of db"]
-    assert Needs(world.view).of_volume(aside_name("data", row.staging))
+    assert Needs(world.view).of_volume(retained_name("data", row.staging))
 
 
 def test_a_trial_reaches_neither_the_network_nor_live_data():

@@ -28,7 +28,7 @@ from meshswarm.features.backup.leader.backups import _Run
 from meshswarm.features.backup.restic import Restic
 from meshswarm.model.backup import Keep, Part, PartKind, Restore
 from meshswarm.model.backup_messages import Repository, SaveOrder
-from meshswarm.model.volume_transfer import aside_name, staged_name
+from meshswarm.model.volume_transfer import retained_name, staged_name
 from meshswarm.store.lookups.backups import backup_under_way, find_plan
 from meshswarm.store.topics.backups import BeginBackup, EndBackup, RecordPart
 from tests.features.backup.test_decisions import World
@@ -442,7 +442,7 @@ def test_an_interrupted_swap_can_be_repeated(data, kind, crash_at, request, monk
     syncs = iter(range(9))
     host_folders.swap(path, "t")
     assert [one.read_text() for one in path.iterdir()] == ["new"]
-    assert Path(aside_name(str(path), "t"), "file").read_text() == "old"
+    assert Path(retained_name(str(path), "t"), "file").read_text() == "old"
     assert (path.is_symlink(), path.is_mount()) == (kind == "link", kind == "mount")
 
 

@@ -13,9 +13,9 @@ import pytest
 
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.standby.agent.btrfs import storage, system
-from meshswarm.features.standby.agent.btrfs.aside_folders import asides_in
 from meshswarm.features.standby.agent.btrfs.pool_copies import PoolCopies
 from meshswarm.features.standby.agent.btrfs.pool_health import UNREADABLE
+from meshswarm.features.standby.agent.btrfs.retained import retained_in
 from meshswarm.model.backup import Origin, OriginKind
 from tests.features.standby import test_btrfs_pool
 from tests.support.btrfs_pools import GROUP, MIB, sh
@@ -52,7 +52,7 @@ async def test_retained_data_does_not_expire_even_if_release_0_6_has_marked_it(h
     (old := new.with_name("old.1.1")).mkdir()
     (old / "expires").touch()
 
-    assert [False, False] == [aside.expires for aside in asides_in(new.parent)]
+    assert [False, False] == [retained.expires for retained in retained_in(new.parent)]
 
 
 async def test_a_retained_snapshot_outlasts_its_group_and_can_be_opened(host):
@@ -64,9 +64,9 @@ async def test_a_retained_snapshot_outlasts_its_group_and_can_be_opened(host):
     await pool.retire(GROUP, keeps=False)
     await pool.delete(GROUP, ["kept-7-1000"])
 
-    (aside,) = asides_in(pool.root / "asides")
-    assert (GROUP, 1000, "keepme") == (aside.group_id, aside.at_ms, aside.snapshot_label)
-    origin = Origin(kind=OriginKind.ASIDE, node_id="a", key=aside.id, at_ms=aside.at_ms)
+    (retained,) = retained_in(pool.root / "asides")
+    assert (GROUP, 1000, "keepme") == (retained.group_id, retained.at_ms, retained.snapshot_label)
+    origin = Origin(kind=OriginKind.ASIDE, node_id="a", key=retained.id, at_ms=retained.at_ms)
     assert await PoolCopies(pool).open(origin, host.name, "staging", host.name)
     assert b"then" == host.shell("cat /data/table", remove=True)
 

@@ -18,14 +18,14 @@ from meshswarm.agent.runtimes.docker.volumes.filling import Filling
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
 from meshswarm.features.standby.agent.btrfs import live_volumes, storage, system
-from meshswarm.features.standby.agent.btrfs.asides import Asides
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
 from meshswarm.features.standby.agent.btrfs.pool_health import use_of
+from meshswarm.features.standby.agent.btrfs.retained_calls import RetainedCalls
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.features.standby.agent.primaries import Primaries
 from meshswarm.model.standby import (
-    ASIDE_PREFIX,
+    RETAINED_PREFIX,
     Change,
     KeptSnapshot,
     PoolFacts,
@@ -345,29 +345,33 @@ async def test_a_pruned_volume_returns_and_a_backup_is_restored_into_the_pool(ho
     assert facts == facts_of(host.data(pool)), "a restore that fails changes nothing"
 
 
-async def test_data_stays_aside_until_it_is_removed_and_then_the_pool_goes(host, monkeypatch):
+async def test_data_is_retained_until_it_is_removed_and_then_the_pool_goes(host, monkeypatch):
     pool = await host.primary()
     (host.data(pool) / "last").write_text("words")
     await pool.retire(GROUP, keeps=True)
     await pool.delete(GROUP, [])
     assert [] == host.api.volumes.list(filters={"name": host.name})
-    asides = Asides(pool)
+    retained_data = RetainedCalls(pool)
 
-    def order(aside_id, *volumes):
-        return SimpleNamespace(body={"id": aside_id, "volumes": list(volumes)})
+    def order(retained_id, *volumes):
+        return SimpleNamespace(body={"id": retained_id, "volumes": list(volumes)})
 
-    (aside,) = (await asides.listed(SimpleNamespace())).body
-    assert (GROUP, 1, [host.name]) == (aside["set_id"], aside["epoch"], list(aside["volumes"]))
-    *chunks, end = [one async for one in asides.read(order(aside["id"], host.name))]
+    (retained,) = (await retained_data.listed(SimpleNamespace())).body
+    assert (GROUP, 1, [host.name]) == (
+        retained["set_id"],
+        retained["epoch"],
+        list(retained["volumes"]),
+    )
+    *chunks, end = [one async for one in retained_data.read(order(retained["id"], host.name))]
     archive = b"".join(one.payloads[0] for one in chunks)
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
         assert (len(archive), b"words") == (end.body, tar.extractfile("./last").read())
-    for wrong in (order("..", host.name), order(aside["id"], "..")):
+    for wrong in (order("..", host.name), order(retained["id"], "..")):
         with pytest.raises(NotFound):
-            await anext(asides.read(wrong))
+            await anext(retained_data.read(wrong))
     with pytest.raises(Conflict, match="name all volumes"):
-        await asides.remove(order(aside["id"], "other"))
-    await asides.remove(order(aside["id"], host.name))
+        await retained_data.remove(order(retained["id"], "other"))
+    await retained_data.remove(order(retained["id"], host.name))
     monkeypatch.setattr(f"{BtrfsPool.__module__}.LOOK_S", 0.001)
     async with asyncio.TaskGroup() as group:
         running = group.create_task(pool.run(), name="pool")
@@ -419,7 +423,7 @@ async def test_subvolumes_in_a_volume_stop_the_copies_loudly_and_are_never_delet
     sh("btrfs", "subvolume", "create", inner)
     await pool.retire(GROUP, keeps=False)
     assert list(pool.root.glob("asides/*/volumes/*/inner"))
-    await pool.begin(GROUP, 3, f"{ASIDE_PREFIX}1")
+    await pool.begin(GROUP, 3, f"{RETAINED_PREFIX}1")
     assert (True, []) == (system.is_subvolume(Path(inner)), list(pool.root.glob("asides/*")))
     assert 3 == (await pool.contents(GROUP)).epoch
 

@@ -98,7 +98,7 @@ async def test_a_restored_cluster_leaves_the_pool_of_the_old_one_as_it_is(host, 
             source="n",
             target="n",
             phase=phase,
-            keeps_aside=True,
+            retains=True,
         )
         await (step := Step(row, data, None, has_room)).take()
         warnings.append(step.warning)

@@ -74,7 +74,7 @@ async def test_the_new_copy_is_in_place_while_the_old_one_is_deleted(node):
         tending.cancel()
 
 
-async def test_the_copy_of_another_database_is_kept_aside(node):
+async def test_the_copy_of_another_database_is_retained(node):
     await node.follower(ROW.id).copy(ROW, Source(server=server(2)))
 
     assert {copy_name(ROW)} == (await node.contents(ROW.id)).snapshots
@@ -108,9 +108,9 @@ async def test_the_next_process_puts_a_complete_new_copy_in_place(node, names):
     assert names == (await node.contents(ROW.id)).snapshots
 
 
-@pytest.mark.parametrize(("sync", "asides"), [(None, 1), ("third", 0)])
-async def test_a_dropped_primary_keeps_its_data_aside_unless_another_copy_exists(
-    node, monkeypatch, sync, asides
+@pytest.mark.parametrize(("sync", "retained_data"), [(None, 1), ("third", 0)])
+async def test_a_dropped_primary_retains_its_data_unless_another_copy_exists(
+    node, monkeypatch, sync, retained_data
 ):
     live, copy = (node.pool.folder(ROW.id, name) for name in ("live", "copy"))
     copy.move(live.path)
@@ -121,7 +121,7 @@ async def test_a_dropped_primary_keeps_its_data_aside_unless_another_copy_exists
 
     await StreamCopies("n", node, dict, None, None, str).drop(row)
 
-    assert asides == len(list(node.pool.root.glob("asides/*/volumes/data")))
+    assert retained_data == len(list(node.pool.root.glob("asides/*/volumes/data")))
     assert not live.path.parent.exists()
 
 
@@ -135,7 +135,7 @@ async def test_only_spare_old_data_gives_way_and_only_to_a_low_disk(tmp_path, mo
     live.save("epoch", b"1")
     if case == "other files":
         (live.volumes()[0] / "upload").touch()
-    await pool.set_aside(live)
+    await pool.retain(live)
     monkeypatch.setattr(pool, "room_bytes", lambda: servers.SPARE_BYTES - (case != "enough space"))
     own = servers.PostgresServers(mock.Mock(), containers, pool, mock.Mock())
     own.spare = lambda: [(ROW.id, 2 if case == "not spare" else 1)]

@@ -13,8 +13,8 @@ import docker
 import pytest
 
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
-from meshswarm.features.standby.agent.btrfs.asides import Asides
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
+from meshswarm.features.standby.agent.btrfs.retained_calls import RetainedCalls
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.features.standby.agent.primaries import Primaries
 from meshswarm.model.node import NodeRole
@@ -80,8 +80,10 @@ async def test_both_pools_open_whole_and_go_on_with_differences(released, copied
     for pool in (primary, standby):
         assert written["kept"] == in_snapshot(pool, kept[0])
         assert written[VOLUME] == in_snapshot(pool, copied)
-    (aside,) = (await Asides(primary).listed(SimpleNamespace())).body
-    assert written["aside"] == facts_of(primary.root / "asides" / aside["id"] / "volumes" / VOLUME)
+    (retained,) = (await RetainedCalls(primary).listed(SimpleNamespace())).body
+    assert written["aside"] == facts_of(
+        primary.root / "asides" / retained["id"] / "volumes" / VOLUME
+    )
 
     primaries = Primaries(row.primary, primary, lambda: {row.id: row}, int)
     assert await primaries.work(row) is None, "the primary has nothing to change or to report"

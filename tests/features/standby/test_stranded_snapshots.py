@@ -12,7 +12,7 @@ from meshswarm.features.standby.agent.copies import Copies
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.model.backup import RestorePhase
 from meshswarm.model.standby import StandbyPolicy
-from meshswarm.model.standby_messages import Aside
+from meshswarm.model.standby_messages import RetainedData
 from meshswarm.model.volume_transfer import TransferPhase
 from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups.standby import groups_by_volume
@@ -117,10 +117,12 @@ def test_the_volume_of_a_removed_service_joins_the_next_group(restored):
 def test_retained_data_keeps_its_reason_after_its_group_is_gone(restored):
     view, key = restored.view, restored.before.id
     view = evolve(view, volume_sets=view.volume_sets.delete(key))
-    aside = Aside(id="x", group_id=key, epoch=1, volumes=("db_data",), at_ms=restored.now_ms)
-    snapshot = evolve(aside, id="y", epoch=0, at_ms=1, snapshot_label="keepme")
-    asides = {A.id: [aside, snapshot], B.id: [evolve(aside, id="z", epoch=2)]}
-    copies = (copy for copy in all_copies(view, asides, {}, {}, {}) if copy.origin)
+    retained = RetainedData(
+        id="x", group_id=key, epoch=1, volumes=("db_data",), at_ms=restored.now_ms
+    )
+    snapshot = evolve(retained, id="y", epoch=0, at_ms=1, snapshot_label="keepme")
+    retained_data = {A.id: [retained, snapshot], B.id: [evolve(retained, id="z", epoch=2)]}
+    copies = (copy for copy in all_copies(view, retained_data, {}, {}, {}) if copy.origin)
     assert {copy.origin.key: copy.reason for copy in copies} == {
         "x": "before a takeover",
         "y": "a former snapshot: keepme",

@@ -58,6 +58,6 @@ async def test_a_lost_primary_has_no_copy_while_its_retained_data_is_newer(retai
     )
     pool = AsyncMock()
     pool.contents.return_value = SimpleNamespace(epoch=None, snapshots=frozenset({row.base}))
-    pool.facts.low_space, pool.aside.return_value = "", retained
+    pool.facts.low_space, pool.retained.return_value = "", retained
     report = await Copies("a", pool, AsyncMock(), Mock(), lambda: 0).work(row)
     assert state is (report and report.state)

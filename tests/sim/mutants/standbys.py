@@ -96,8 +96,10 @@ def believes_the_disk(patch: pytest.MonkeyPatch) -> None:
     async def last_write(keeper: GroupKeeper, row: VolumeGroup) -> ReportLastWrite | None:
         if (report := await right_report(keeper, row)) is None:
             return None
-        asides, host = keeper._parts[False].pool._storage.asides, keeper._agent.host
-        (live,) = (one for one in asides if (one.group_id, one.epoch) == (row.id, report.epoch))
+        retained_data, host = keeper._parts[False].pool._storage.retained_data, keeper._agent.host
+        (live,) = (
+            one for one in retained_data if (one.group_id, one.epoch) == (row.id, report.epoch)
+        )
         last_ms = max((one[-1] for one in live.data.values() if one), default=0)
         ago_ms = round(1_000 * asyncio.get_running_loop().time()) - last_ms
         return evolve(report, written_ms=host.wall_ms() - ago_ms)
@@ -131,7 +133,7 @@ def begins_empty(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(SimPool, "begin", begin)
 
 
-def keeps_nothing_aside(patch: pytest.MonkeyPatch) -> None:
+def retains_nothing(patch: pytest.MonkeyPatch) -> None:
     """A former primary deletes the writes that no other node has."""
     right = SimPool.retire
     patch.setattr(

@@ -180,7 +180,7 @@ class Ledger(ControlChecker):
     def unsettled(self) -> Iterator[str]:
         """Yield what is not whole yet. All hosts must be up, and none may be drained."""
         for host, live in self._given_up:
-            if live not in host.storage.asides:
+            if live not in host.storage.retained_data:
                 yield f"{host.id} has not kept the writes of epoch {live.epoch} aside"
         for row in sorted_groups(self.view):
             if row.takeover or row.moves_to or row.dropped or row.obstacle or not row.is_ready:

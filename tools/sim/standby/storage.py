@@ -11,7 +11,7 @@ from meshswarm.errors import Conflict, Unavailable
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.model.standby import PoolFacts
-from meshswarm.model.standby_messages import Aside
+from meshswarm.model.standby_messages import RetainedData
 
 History = tuple[int, ...]
 """The writes to a volume, each as the true time at which it was made."""
@@ -52,7 +52,7 @@ class Storage:
     """The volume group of each volume that shows live data."""
     live: dict[str, Live] = Factory(dict)
     snapshots: dict[str, dict[str, Data]] = Factory(dict)
-    asides: list[Live] = Factory(list)
+    retained_data: list[Live] = Factory(list)
     retained: dict[tuple[str, str], Data] = Factory(dict)
     """The former kept snapshots, by their volume groups and names."""
     is_slow: bool = False
@@ -128,15 +128,17 @@ class SimPool:
         self._refuse_used([name for name, one in storage.shown.items() if one == group_id])
         storage.shown = {name: one for name, one in storage.shown.items() if one != group_id}
         if (live := storage.live.pop(group_id, None)) is not None and keeps:
-            storage.asides.append(live)
+            storage.retained_data.append(live)
 
-    async def aside(self, group_id: str, epoch: int) -> Aside | None:
-        """Return the data of this epoch that is kept aside, without the time of its last write."""
+    async def retained(self, group_id: str, epoch: int) -> RetainedData | None:
+        """Return the data of this epoch that is retained, without the time of its last write."""
         is_kept = any(
-            (one.group_id, one.epoch) == (group_id, epoch) for one in self._storage.asides
+            (one.group_id, one.epoch) == (group_id, epoch) for one in self._storage.retained_data
         )
         return (
-            Aside(id="", group_id=group_id, epoch=epoch, volumes=(), at_ms=0) if is_kept else None
+            RetainedData(id="", group_id=group_id, epoch=epoch, volumes=(), at_ms=0)
+            if is_kept
+            else None
         )
 
     async def attach(self, group_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:

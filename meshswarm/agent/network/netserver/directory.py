@@ -35,9 +35,9 @@ class Directory:
     def note(self, pid: int, release: str) -> None:
         """Name this process as the netserver, unless it has ended."""
         if mark := procfs.mark_of(pid):
-            aside = self._process.with_suffix(".new")
-            aside.write_text(f"{pid} {mark.start} {procfs.boot_id()} {release}\n")
-            aside.replace(self._process)
+            temporary = self._process.with_suffix(".new")
+            temporary.write_text(f"{pid} {mark.start} {procfs.boot_id()} {release}\n")
+            temporary.replace(self._process)
 
     def noted(self) -> tuple[procfs.Mark, str] | None:
         """Return the process that was named since the host's boot, and its release."""

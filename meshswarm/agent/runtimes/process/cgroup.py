@@ -23,7 +23,7 @@ CONTROLLERS = ("cpu", "memory", "pids")
 
 MOUNT = Path("/sys/fs/cgroup")
 
-ASIDE = "agent"
+LEAF = "agent"
 """The cgroup to which the agent and the processes beside it are moved."""
 
 
@@ -170,18 +170,18 @@ def _emptied(own: Path) -> Path:
     All processes of `own` are moved out, including tasks without limits and a user's shell. Only
     the root of the tree may keep its processes.
     """
-    if own.name == ASIDE and not _processes(own.parent):
+    if own.name == LEAF and not _processes(own.parent):
         return own.parent
     if not (own / "cgroup.type").exists():
         return own
-    aside = own / ASIDE
-    aside.mkdir(exist_ok=True)
+    leaf = own / LEAF
+    leaf.mkdir(exist_ok=True)
     for _ in range(10):  # new processes may be forked meanwhile
         processes = _processes(own)
         if not processes:
             return own
         for pid in processes:
-            _move(pid, aside)
+            _move(pid, leaf)
     raise OSError(errno.EBUSY, os.strerror(errno.EBUSY), str(own))
 
 

@@ -57,7 +57,7 @@ IGNORED = (
 
 def main(connection: int, descriptors: int, has_scope: bool) -> int:
     """Serve until the agent closes the socket."""
-    scope = step_aside() if has_scope else "-"
+    scope = enter_leaf() if has_scope else "-"
     if os.fork():
         return 0  # the server gets no parent that would have to wait for its end
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -83,7 +83,7 @@ def main(connection: int, descriptors: int, has_scope: bool) -> int:
                 os.close(descriptor)
 
 
-def step_aside() -> str:
+def enter_leaf() -> str:
     """Move this process, and so all keepers, to a cgroup below the present one; return the present
     one.
 

@@ -41,9 +41,9 @@ def mark(log: Path, marks: Path, known_size: int) -> int:
         os.close(descriptor)
     if is_full:
         kept = marks.read_bytes()[-(MAX_BYTES // 2) :]
-        aside = marks.with_suffix(".new")
-        aside.write_bytes(kept)
-        aside.replace(marks)
+        temporary = marks.with_suffix(".new")
+        temporary.write_bytes(kept)
+        temporary.replace(marks)
     return status.st_size
 
 

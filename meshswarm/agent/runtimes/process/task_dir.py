@@ -25,7 +25,7 @@ from pathlib import Path
 from attrs import Factory, evolve, frozen
 
 from meshswarm.agent.runtimes.procfs import Mark
-from meshswarm.agent.saved.state_keys import StateKeys, write_aside
+from meshswarm.agent.saved.state_keys import StateKeys, write_atomically
 from meshswarm.errors import Corrupt
 from meshswarm.formats import codec
 from meshswarm.ids import ClusterId, NodeId, TaskId
@@ -92,7 +92,7 @@ class TaskDir:
 
     def note_cgroups(self, cgroups: Sequence[str]) -> None:
         """Write down the `cgroup.procs` of each of the task's cgroups."""
-        write_aside(self.launch_file, json.dumps({"cgroups": list(cgroups)}).encode())
+        write_atomically(self.launch_file, json.dumps({"cgroups": list(cgroups)}).encode())
 
     def cgroups(self) -> list[Path]:
         """Return the cgroups that the task was put into; none if the file is damaged or missing."""

@@ -1,7 +1,7 @@
 """Keep track of the data that restores have replaced on this node.
 
-The transfer of a restore leaves that data under `aside_name`. Before the transfer begins, the node
-saves the restore's row, which says where the data lies and whether it is complete.
+The transfer of a restore leaves that data under `retained_name`. Before the transfer begins, the
+node saves the restore's row, which says where the data lies and whether it is complete.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from meshswarm.ids import digest_id
 from meshswarm.model.backup import Restore
 from meshswarm.model.backup_messages import Replaced
 from meshswarm.model.host_data import is_path
-from meshswarm.model.volume_transfer import ASIDE, aside_name, staged_name
+from meshswarm.model.volume_transfer import RETAINED_NAME, retained_name, staged_name
 
 MAX_LISTED = 1_000
 
@@ -86,7 +86,7 @@ class ReplacedData:
             return
         volumes = set(await self._data.own_names())
         for row in (one for one in rows.values() if one.started_at_ms < before_ms):
-            places = (aside_name(row.folders.get(name, name), row.staging) for name in row.names)
+            places = (retained_name(row.folders.get(name, name), row.staging) for name in row.names)
             if not any([await _exists(place, volumes) for place in places]):
                 await asyncio.to_thread((self._folder / f"{row.staging}.cbor").unlink)
 
@@ -99,11 +99,13 @@ class ReplacedData:
         """Return the data whose transfer has ended. `volume restore` saves no row."""
         volumes, rows = set(await self._data.own_names()), await asyncio.to_thread(self._rows)
         pairs = {(name, key) for key, row in rows.items() for name in row.names}
-        pairs |= {one.rpartition(".before-")[::2] for one in volumes if ASIDE.fullmatch(one)}
+        pairs |= {
+            one.rpartition(".before-")[::2] for one in volumes if RETAINED_NAME.fullmatch(one)
+        }
         found, hidden = {}, await asyncio.to_thread(self._half_deleted)
         for name, key in sorted(pairs):
             live = rows[key].folders.get(name, name) if key in rows else name
-            place = aside_name(live, key)
+            place = retained_name(live, key)
             if place in hidden:
                 continue
             if await _exists(place, volumes) and not await _exists(staged_name(live, key), volumes):

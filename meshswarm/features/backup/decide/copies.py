@@ -12,7 +12,7 @@ from meshswarm.model.backup import REPLACED_DAYS, Backup, Origin, OriginKind, Pa
 from meshswarm.model.backup_messages import Replaced
 from meshswarm.model.postgres import Goal, Recovery
 from meshswarm.model.standby import KeptSnapshot, TakeoverKind, VolumeGroup
-from meshswarm.model.standby_messages import Aside
+from meshswarm.model.standby_messages import RetainedData
 from meshswarm.model.volume_backup import KeptBackup, name_parts
 from meshswarm.store.lookups.backups import (
     Data,
@@ -85,7 +85,7 @@ def kind_of(origin: Origin | None) -> str:
 
 def all_copies(
     view: View,
-    asides: Mapping[NodeId, Sequence[Aside]],
+    retained_data: Mapping[NodeId, Sequence[RetainedData]],
     replaced: Mapping[NodeId, Sequence[Replaced]],
     files: Mapping[NodeId, Sequence[KeptBackup]],
     sizes: Mapping[str, Mapping[str, int]],
@@ -101,7 +101,7 @@ def all_copies(
         for one in row.kept
         if one.is_taken and one.backup in ("", *view.backups)
     )
-    found += (_of_aside(view, on, one) for on, own in asides.items() for one in own)
+    found += (_of_retained(view, on, one) for on, own in retained_data.items() for one in own)
     found += (_of_file(on, one) for on, own in files.items() for one in own)
     for on, own in replaced.items():
         for key in {one.transfer for one in own}:
@@ -139,27 +139,27 @@ def snapshot_name(row: VolumeGroup, name: str) -> str:
     return _of_snapshot(row, KeptSnapshot(name=name), {}).name
 
 
-def _of_aside(view: View, node_id: NodeId, aside: Aside) -> Copy:
-    at_ms = (aside.snapshot_label is None and aside.written_ms) or aside.at_ms
-    origin = Origin(kind=OriginKind.ASIDE, node_id=node_id, key=aside.id, at_ms=at_ms)
-    sizes = {name: aside.sizes.get(name, 0) for name in aside.volumes}
-    copy = copy_at(origin, sizes, _why_retained(view, node_id, aside))
-    return _expiring(copy, aside.at_ms) if aside.expires else copy
+def _of_retained(view: View, node_id: NodeId, retained: RetainedData) -> Copy:
+    at_ms = (retained.snapshot_label is None and retained.written_ms) or retained.at_ms
+    origin = Origin(kind=OriginKind.ASIDE, node_id=node_id, key=retained.id, at_ms=at_ms)
+    sizes = {name: retained.sizes.get(name, 0) for name in retained.volumes}
+    copy = copy_at(origin, sizes, _why_retained(view, node_id, retained))
+    return _expiring(copy, retained.at_ms) if retained.expires else copy
 
 
-def _why_retained(view: View, node_id: NodeId, aside: Aside) -> str:
-    if aside.snapshot_label is not None:
-        return f"a former snapshot: {aside.snapshot_label or 'no message'}"
-    if (row := view.volume_sets.get(aside.group_id)) is not None:
-        switches = [switch for switch in row.history if switch.epoch == aside.epoch]
+def _why_retained(view: View, node_id: NodeId, retained: RetainedData) -> str:
+    if retained.snapshot_label is not None:
+        return f"a former snapshot: {retained.snapshot_label or 'no message'}"
+    if (row := view.volume_sets.get(retained.group_id)) is not None:
+        switches = [switch for switch in row.history if switch.epoch == retained.epoch]
     else:  # the group that has followed it has the record, in which epochs may repeat
-        heirs = (row for row in sorted_groups(view) if not row.volumes.isdisjoint(aside.volumes))
+        heirs = (row for row in sorted_groups(view) if not row.volumes.isdisjoint(retained.volumes))
         switches = [
             switch
             for heir in heirs
             for switch in heir.former_switches
-            if (switch.epoch, switch.source) == (aside.epoch, node_id)
-            and switch.at_ms <= aside.at_ms + SKEW_MS
+            if (switch.epoch, switch.source) == (retained.epoch, node_id)
+            and switch.at_ms <= retained.at_ms + SKEW_MS
         ]
     if not switches:
         return "the last data of a former primary"

@@ -132,8 +132,8 @@ class Keepalived:
         end_s = step * TRUST_STEP_S + TRUST_S if serves else 0
         if end_s != self._end_s:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            (aside := self.folder / "serves.new").write_text(f"{end_s}\n")
-            aside.replace(self.folder / "serves")
+            (temporary := self.folder / "serves.new").write_text(f"{end_s}\n")
+            temporary.replace(self.folder / "serves")
             self._end_s = end_s
 
     def retire(self) -> None:

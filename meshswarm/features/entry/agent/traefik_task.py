@@ -145,10 +145,10 @@ class TraefikTask:
 def replace_file(path: Path, content: bytes) -> None:
     """Replace a file in one step, unless it has this content. Its folders keep other users out."""
     if not path.exists() or path.read_bytes() != content:
-        aside = path.with_name(".new")
-        aside.write_bytes(content)
-        aside.chmod(0o644)
-        aside.replace(path)
+        temporary = path.with_name(".new")
+        temporary.write_bytes(content)
+        temporary.chmod(0o644)
+        temporary.replace(path)
 
 
 def _disabled(body: bytes) -> dict[str, str]:

@@ -238,7 +238,7 @@ class Copies:
         """
         have, last = (await self._pool.contents(row.id)).snapshots, row.last_switch
         if last and (last.kind, last.source) == (TakeoverKind.LOST, self._me) and row.base in have:
-            is_retained = await self._pool.aside(row.id, last.epoch) is not None
+            is_retained = await self._pool.retained(row.id, last.epoch) is not None
             return have - {row.base} if is_retained else have
         return have
 

@@ -323,7 +323,7 @@ class GroupKeeper:
         """Return the report that this node has retained the data of a lost epoch, if one is due."""
         pool = self._parts[row.policy.streams].pool
         for epoch in decide.unmeasured(row, self._me):
-            if await pool.aside(row.id, epoch) is not None:
+            if await pool.retained(row.id, epoch) is not None:
                 return ReportLastWrite(id=row.id, node_id=self._me, epoch=epoch, written_ms=None)
         return None
 

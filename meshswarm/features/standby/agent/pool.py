@@ -7,7 +7,7 @@ from typing import Protocol
 from attrs import frozen
 
 from meshswarm.model.standby import PoolFacts
-from meshswarm.model.standby_messages import Aside
+from meshswarm.model.standby_messages import RetainedData
 
 
 @frozen(kw_only=True)
@@ -37,7 +37,7 @@ class LivePool(Protocol):
     async def begin(self, group_id: str, epoch: int, base: str | None) -> None:
         """Create the live data, from the snapshot `base` or empty. There must be none yet.
 
-        `base` may also name retained data (`ASIDE_PREFIX`), which then becomes the live data.
+        `base` may also name retained data (`RETAINED_PREFIX`), which then becomes the live data.
         """
 
     async def retire(self, group_id: str, *, keeps: bool) -> None:
@@ -47,7 +47,7 @@ class LivePool(Protocol):
         while a running container uses the data.
         """
 
-    async def aside(self, group_id: str, epoch: int) -> Aside | None:
+    async def retained(self, group_id: str, epoch: int) -> RetainedData | None:
         """Return the retained data of this epoch; None if there is none."""
 
     async def attach(self, group_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:

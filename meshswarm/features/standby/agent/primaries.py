@@ -13,7 +13,7 @@ from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.standby import (
-    ASIDE_PREFIX,
+    RETAINED_PREFIX,
     Change,
     TakeoverKind,
     VolumeGroup,
@@ -220,7 +220,7 @@ async def set_up(pool: LivePool, row: VolumeGroup) -> None:
 
 async def _begin(pool: LivePool, row: VolumeGroup, found: Contents) -> None:
     """Create the live data of the row's epoch. Data that tasks have used is never made anew."""
-    has_base = row.base in ("", *found.snapshots) or row.base.startswith(ASIDE_PREFIX)
+    has_base = row.base in ("", *found.snapshots) or row.base.startswith(RETAINED_PREFIX)
     if row.started_epoch == row.epoch or not has_base:
         raise Conflict(
             f"{DATA_GONE} {row.title}",

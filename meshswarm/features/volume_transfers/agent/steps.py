@@ -25,7 +25,7 @@ from meshswarm.model.volume_transfer import (
     TransferKind,
     TransferPhase,
     VolumeTransfer,
-    aside_name,
+    retained_name,
     staged_name,
 )
 
@@ -121,13 +121,13 @@ class Step:
                     if pool := await data.former_pool(name):
                         self.warning = FORMER_POOL.format(name=name, pool=pool, node=data.node_name)
                     else:
-                        await self._check_room_aside(name)
+                        await self._check_room_to_retain(name)
             case TransferPhase.COPYING:
                 # Nothing mounts that pool, and it may have newer data than the backup.
                 if await data.former_pool(name):
                     await data.remove(name)  # this frees the name, and deletes no files
-                if self._row.keeps_aside:
-                    await self._set_aside(name, mark)
+                if self._row.retains:
+                    await self._retain(name, mark)
                 await data.replace(name, staged)
             case _:
                 is_cut = self._row.phase.is_failure and name not in self._row.paths
@@ -136,24 +136,24 @@ class Step:
                     and await data.labels(staged) is not None
                     and await data.labels(mark) is None
                 ):
-                    await data.remove(aside_name(name, self._row.id))  # it may be half a copy
+                    await data.remove(retained_name(name, self._row.id))  # it may be half a copy
                 await data.remove(staged)
-                if self._row.keeps_aside:
+                if self._row.retains:
                     await data.remove(mark)
 
-    async def _check_room_aside(self, name: str) -> None:
+    async def _check_room_to_retain(self, name: str) -> None:
         """Check the space for a copy of a group's volume. Other volumes are kept by hard links."""
-        if self._row.keeps_aside and await self._data.is_in_volume_group(name):
+        if self._row.retains and await self._data.is_in_volume_group(name):
             await self._require(f"the present data of {name}", await self._data.size(name) or 0)
 
-    async def _set_aside(self, name: str, mark: str) -> None:
+    async def _retain(self, name: str, mark: str) -> None:
         """Copy the present data once. The volume `mark` tells later attempts that this is done."""
-        data, aside = self._data, aside_name(name, self._row.id)
+        data, retained = self._data, retained_name(name, self._row.id)
         await data.check_plain(staged_name(name, self._row.id))  # a prune takes it with the mark
         if await data.labels(mark) is None and await data.labels(name) is not None:
             await data.check_unused(name)
-            await data.create_own(aside)
-            await data.replace(aside, name)
+            await data.create_own(retained)
+            await data.replace(retained, name)
         await data.create_own(mark)
 
     async def _restore_folder(self, name: str) -> None:
@@ -169,7 +169,7 @@ class Step:
         """Replace single files and folders, and retain only these."""
         data, row = self._data, self._row
         live, is_volume = row.folders.get(name, name), name not in row.folders
-        staged, aside = staged_name(live, row.id), aside_name(live, row.id)
+        staged, retained = staged_name(live, row.id), retained_name(live, row.id)
         if not row.phase.is_open:
             await (self._restore if is_volume else self._restore_folder)(name)
             return
@@ -190,8 +190,8 @@ class Step:
                 return
             if present and not await asyncio.to_thread(os.path.lexists, mark):
                 if is_volume:
-                    await data.create_own(aside)
-                await data.graft(aside, live, present)
+                    await data.create_own(retained)
+                await data.graft(retained, live, present)
             await asyncio.to_thread(folders.mark, mark)
             for journal in journals:
                 await asyncio.to_thread((folder / journal).unlink, missing_ok=True)

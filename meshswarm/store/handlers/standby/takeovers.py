@@ -13,9 +13,9 @@ from meshswarm.formats.text_codes import WAY_BACK
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.standby import (
-    ASIDE_PREFIX,
     LEASE_S,
     MAX_HISTORY,
+    RETAINED_PREFIX,
     Change,
     Offer,
     Standby,
@@ -100,9 +100,9 @@ def go_back(transaction: Transaction, command: ReturnVolumeGroup) -> Effects:
     lost = way_back_of(view, row)
     if lost is None or lost.epoch != command.epoch or is_being_restored(view, row):
         raise Conflict(f"{row.title} cannot return to that data now", hint="meshswarm volume ls")
-    aside = f"{ASIDE_PREFIX}{lost.epoch}"
+    retained = f"{RETAINED_PREFIX}{lost.epoch}"
     return _begin(
-        transaction, row, TakeoverKind.RESTORE, lost.source, snapshot=aside, cause=WAY_BACK
+        transaction, row, TakeoverKind.RESTORE, lost.source, snapshot=retained, cause=WAY_BACK
     )
 
 

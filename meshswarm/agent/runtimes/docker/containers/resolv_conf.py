@@ -59,12 +59,12 @@ def add(host: Json, spec: TaskSpec, traits: Traits, directory: Path) -> None:
     """
     if not (text := text_of(spec, traits)):
         return
-    aside = directory / f"{NAME}.new"
+    temporary = directory / f"{NAME}.new"
     with disk_failures():
         directory.mkdir(exist_ok=True)
-        aside.write_text(text)
-        aside.chmod(0o444)
-        file = aside.replace(directory / NAME)
+        temporary.write_text(text)
+        temporary.chmod(0o444)
+        file = temporary.replace(directory / NAME)
     bind_files(host, [(str(file), TARGET)], traits)
 
 

@@ -59,7 +59,7 @@ def _write(file: Path, text: str) -> None:
     with disk_failures():
         if file.exists() and file.read_text() == text:
             return  # a container that is starting may be mounting this file
-        aside = file.with_suffix(".new")
-        aside.write_text(text)
-        aside.chmod(0o444)
-        aside.replace(file)
+        temporary = file.with_suffix(".new")
+        temporary.write_text(text)
+        temporary.chmod(0o444)
+        temporary.replace(file)

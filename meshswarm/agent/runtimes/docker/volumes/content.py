@@ -187,8 +187,8 @@ class Seeds:
             read_only=volume.read_only,
             create_host_path=False,
         )
-        aside = f"{WHOLE_VOLUMES}/{volume.target.strip('/').replace('/', '%')}"
-        return [part, evolve(volume, target=aside, subpath="", read_only=True, no_copy=True)]
+        elsewhere = f"{WHOLE_VOLUMES}/{volume.target.strip('/').replace('/', '%')}"
+        return [part, evolve(volume, target=elsewhere, subpath="", read_only=True, no_copy=True)]
 
 
 def _unchanged(archive: Path) -> Iterator[bytes]:

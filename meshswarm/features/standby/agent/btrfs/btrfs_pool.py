@@ -23,7 +23,6 @@ from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.aside_folders import aside_of, id_of_snapshot, publish
 from meshswarm.features.standby.agent.btrfs.engine import PoolEngine, check_unmounted
 from meshswarm.features.standby.agent.btrfs.live_volumes import (
     LiveVolume,
@@ -32,12 +31,13 @@ from meshswarm.features.standby.agent.btrfs.live_volumes import (
     taken,
 )
 from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
+from meshswarm.features.standby.agent.btrfs.retained import id_of_snapshot, publish, retained_of
 from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage, lack_for_folders
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.features.standby.decide import room_to_run
 from meshswarm.formats.wording import size
-from meshswarm.model.standby import ASIDE_PREFIX, PoolFacts
-from meshswarm.model.standby_messages import Aside
+from meshswarm.model.standby import RETAINED_PREFIX, PoolFacts
+from meshswarm.model.standby_messages import RetainedData
 
 log = logging.getLogger(__name__)
 
@@ -258,22 +258,24 @@ class BtrfsPool:
             new = folder / "new"
             await self.discard(new)
             await self._do(lambda: folder.mkdir(exist_ok=True))
-            if base and base.startswith(ASIDE_PREFIX):
-                new = await self._kept_aside(group_id, base)  # a snapshot would lack its subvolumes
+            if base and base.startswith(RETAINED_PREFIX):
+                new = await self._retained(group_id, base)  # a snapshot would lack its subvolumes
             else:
                 making = ("snapshot", self._data(group_id, base)) if base else ("create",)
                 await system.run("btrfs", "subvolume", *making, new)
             await self._do(_make_live, new, folder, epoch)
 
-    async def _kept_aside(self, group_id: str, base: str) -> Path:
-        if (aside := await self.aside(group_id, int(base.removeprefix(ASIDE_PREFIX)))) is None:
+    async def _retained(self, group_id: str, base: str) -> Path:
+        if (
+            retained := await self.retained(group_id, int(base.removeprefix(RETAINED_PREFIX)))
+        ) is None:
             raise Conflict("the retained data is gone", hint="meshswarm backup ls")
-        return self.root / "asides" / aside.id
+        return self.root / "asides" / retained.id
 
-    async def aside(self, group_id: str, epoch: int) -> Aside | None:
+    async def retained(self, group_id: str, epoch: int) -> RetainedData | None:
         """Return the retained data of this epoch; None if there is none."""
         async with self.used():
-            return await self._do(aside_of, self.root / "asides", group_id, epoch)
+            return await self._do(retained_of, self.root / "asides", group_id, epoch)
 
     async def retire(self, group_id: str, *, keeps: bool) -> None:
         """End the live data, and remove the engine's volumes that show it."""
@@ -284,8 +286,10 @@ class BtrfsPool:
                 await self._do(self._volume(group_id, name).hide)
             # No snapshot has the subvolumes that a task has created.
             if names and (keeps or await self._do(system.has_subvolumes, folder / "live")):
-                aside = self.root / "asides" / f"{group_id}.{epoch}.{time.time_ns() // 1_000_000}"
-                await self._do((folder / "live").rename, aside)
+                retained = (
+                    self.root / "asides" / f"{group_id}.{epoch}.{time.time_ns() // 1_000_000}"
+                )
+                await self._do((folder / "live").rename, retained)
                 await self._do(system.sync, self.root)
             else:
                 await self.discard(folder / "live")
@@ -378,14 +382,14 @@ class BtrfsPool:
 
     async def retain(self, group_id: str, name: str, label: str) -> None:
         """Create retained data from a kept snapshot, unless that was done before."""
-        aside = self.root / "asides" / id_of_snapshot(group_id, name)
+        retained = self.root / "asides" / id_of_snapshot(group_id, name)
         clone = self.root / "trash" / secrets.token_hex(8)
         async with self.used():
-            if not await self._do(aside.exists):
+            if not await self._do(retained.exists):
                 await system.run(
                     "btrfs", "subvolume", "snapshot", self._data(group_id, name), clone
                 )
-                await self._do(publish, clone, aside, label)
+                await self._do(publish, clone, retained, label)
 
     @asynccontextmanager
     async def frozen(self, group_id: str) -> AsyncIterator[Path]:

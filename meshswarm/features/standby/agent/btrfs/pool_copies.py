@@ -5,17 +5,17 @@ from pathlib import Path
 
 from meshswarm.errors import Conflict
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.asides import AsidePool, pool_with
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool, names_in
+from meshswarm.features.standby.agent.btrfs.retained_calls import RetainingPool, pool_with
 from meshswarm.model.backup import Origin, OriginKind
 
 
 class PoolCopies:
     """The copies in a pool. An opened one is the writable snapshot `asides/opened-ID`."""
 
-    def __init__(self, pool: BtrfsPool, *others: AsidePool) -> None:
+    def __init__(self, pool: BtrfsPool, *others: RetainingPool) -> None:
         self._pools = (pool, *others)
-        self._pool, self._asides = pool, pool.root / "asides"
+        self._pool, self._retained = pool, pool.root / "asides"
 
     async def folder_of(self, origin: Origin, volume: str) -> Path:
         """Return the folder that a volume has in a copy. Raises `Conflict` if it is gone."""
@@ -34,7 +34,7 @@ class PoolCopies:
         source = (await self.folder_of(origin, volume)).parents[1]
         if not source.is_relative_to(self._pool.root):
             return False
-        clone = self._asides / f"opened-{staging}"
+        clone = self._retained / f"opened-{staging}"
         async with self._pool.used():
             if not await asyncio.to_thread(clone.exists):
                 await system.run("btrfs", "subvolume", "snapshot", source, clone)
@@ -44,4 +44,4 @@ class PoolCopies:
     async def close(self, staging: str) -> None:
         """Delete an opened copy, if there is one."""
         async with self._pool.used():
-            await self._pool.discard(self._asides / f"opened-{staging}")
+            await self._pool.discard(self._retained / f"opened-{staging}")

@@ -12,9 +12,9 @@ from meshswarm.agent.disk_space import UseSurvey
 from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import MeshswarmError, Unavailable
-from meshswarm.features.standby.agent.btrfs.asides import AsidePool, Asides
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.features.standby.agent.btrfs.pool_health import FULL, use_of
+from meshswarm.features.standby.agent.btrfs.retained_calls import RetainedCalls, RetainingPool
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Reason
@@ -22,7 +22,7 @@ from meshswarm.store.assignments import Assignment
 from meshswarm.store.lookups.volumes import name_for, slot_of
 
 
-def add_pool(agent: Agent, *others: AsidePool) -> BtrfsPool:
+def add_pool(agent: Agent, *others: RetainingPool) -> BtrfsPool:
     """Create the pool of an agent that has an engine, and let the agent run and describe it.
 
     Clients also reach the retained data of the `others`.
@@ -49,7 +49,7 @@ def add_pool(agent: Agent, *others: AsidePool) -> BtrfsPool:
     docker.volumes.show_group = partial(_show, pool)
     pool.sees_containers = lambda: bool(docker.board.silence) and docker.board.sees_tasks
     agent.symptoms.sources.append(pool.health.ailment)
-    Asides(pool, *others).serve(agent.endpoint)
+    RetainedCalls(pool, *others).serve(agent.endpoint)
     agent.describers.append(described)
     agent.parts["volume pool"] = pool.run
     agent.parts["pool compaction"] = pool.keep_compacting

@@ -87,11 +87,11 @@ class Folders:
             async with self._trash() as trash:
                 await self._do(GroupFolder(path).move, trash)
 
-    async def set_aside(self, folder: GroupFolder) -> None:
+    async def retain(self, folder: GroupFolder) -> None:
         """Retain a folder of a volume group as old data."""
-        await self._do(self._move_aside, folder)
+        await self._do(self._move_to_retained, folder)
 
-    def _move_aside(self, folder: GroupFolder) -> None:
+    def _move_to_retained(self, folder: GroupFolder) -> None:
         parts = folder.path.parent.name, folder.text("epoch") or 0, time.time_ns() // 10**6
         folder.move(self.root / "asides" / ".".join(map(str, parts)))
 
@@ -112,7 +112,7 @@ class Folders:
             if is_unique():
                 copy.make_plain()
                 (copy.path / "epoch").unlink(missing_ok=True)
-                self._move_aside(copy)
+                self._move_to_retained(copy)
             elif copy.path.exists() and successor is not None:
                 copy.path.rename(trash)  # a sync here would let a power cut take both copies
             elif copy.path.exists():

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from meshswarm.agent.agent import Agent
 from meshswarm.errors import Conflict, MeshswarmError
-from meshswarm.features.standby.agent.btrfs.aside_folders import aside_of
+from meshswarm.features.standby.agent.btrfs.retained import retained_of
 from meshswarm.features.standby.agent.btrfs.wiring import labels_of
 from meshswarm.features.standby.agent.pool import Contents, LivePool
 from meshswarm.features.standby.agent.postgres.containers import Containers
@@ -16,8 +16,14 @@ from meshswarm.features.standby.agent.postgres.folders import Folders
 from meshswarm.features.standby.agent.postgres.follower import CopyServer
 from meshswarm.features.standby.agent.postgres.group_folder import GroupFolder
 from meshswarm.features.standby.agent.postgres.primary import TaskServer
-from meshswarm.model.standby import ASIDE_PREFIX, KEPT_PREFIX, PoolFacts, TakeoverKind, VolumeGroup
-from meshswarm.model.standby_messages import Aside
+from meshswarm.model.standby import (
+    KEPT_PREFIX,
+    RETAINED_PREFIX,
+    PoolFacts,
+    TakeoverKind,
+    VolumeGroup,
+)
+from meshswarm.model.standby_messages import RetainedData
 
 log = logging.getLogger(__name__)
 
@@ -93,10 +99,12 @@ class PostgresServers:
         """Delete spare old data if the disk could not take another copy of it."""
 
         def in_the_way(group_id: str, epoch: int) -> Path | None:
-            aside = aside_of(folder := self.pool.root / "asides", group_id, epoch)
-            if aside is None or self.pool.room_bytes() >= max(SPARE_BYTES, aside.size_bytes or 0):
+            retained = retained_of(folder := self.pool.root / "asides", group_id, epoch)
+            if retained is None or self.pool.room_bytes() >= max(
+                SPARE_BYTES, retained.size_bytes or 0
+            ):
                 return None
-            path = folder / aside.id
+            path = folder / retained.id
             return None if GroupFolder(path).data().stranger() else path
 
         for key in self.spare():
@@ -136,11 +144,13 @@ class PostgresServers:
         if base is None:
             await self._do((new := self.pool.folder(group_id, "new")).create)
             return new
-        if not base.startswith(ASIDE_PREFIX):
+        if not base.startswith(RETAINED_PREFIX):
             return self.pool.folder(group_id, base)
-        if (aside := await self.aside(group_id, int(base.removeprefix(ASIDE_PREFIX)))) is None:
+        if (
+            retained := await self.retained(group_id, int(base.removeprefix(RETAINED_PREFIX)))
+        ) is None:
             raise Conflict("the retained data is gone", hint="meshswarm backup ls")
-        return GroupFolder(self.pool.root / "asides" / aside.id)
+        return GroupFolder(self.pool.root / "asides" / retained.id)
 
     async def retire(self, group_id: str, *, keeps: bool) -> None:
         """End the live data, and remove the engine's volume that shows it."""
@@ -149,14 +159,14 @@ class PostgresServers:
             await pool.hide(group_id)
             volumes = await self._do(live.volumes)
             if keeps and volumes:
-                await pool.set_aside(live)
+                await pool.retain(live)
             else:
                 await pool.discard(live.path)
 
-    async def aside(self, group_id: str, epoch: int) -> Aside | None:
+    async def retained(self, group_id: str, epoch: int) -> RetainedData | None:
         """Return the retained data of this epoch; None if there is none."""
         async with self.pool.used():
-            return await self._do(aside_of, self.pool.root / "asides", group_id, epoch)
+            return await self._do(retained_of, self.pool.root / "asides", group_id, epoch)
 
     async def attach(self, group_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
         """Let the engine's volume show its folder of the live data."""
@@ -209,8 +219,10 @@ class PostgresServers:
         oldest_s = self._agent.session.clock.now_ms() / 1_000 - STAGED_S
 
         def unused() -> list[Path]:
-            asides = [one for epoch in epochs for one in root.glob(f"asides/{row.id}.{epoch}.*")]
-            old = [one for one in asides[:-1] if not GroupFolder(one).data().stranger()]
+            retained_data = [
+                one for epoch in epochs for one in root.glob(f"asides/{row.id}.{epoch}.*")
+            ]
+            old = [one for one in retained_data[:-1] if not GroupFolder(one).data().stranger()]
             staged = top.glob(f"{KEPT_PREFIX}*")
             return [*old, *(one for one in staged if one.stat().st_ctime < oldest_s)]
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from attrs import evolve
 
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.model.standby_messages import Aside
+from meshswarm.model.standby_messages import RetainedData
 
 MOST_FILES = 100_000
 """Retained data with more files has no known size and no known last write."""
@@ -27,22 +27,22 @@ def id_of_snapshot(group_id: str, name: str) -> str:
     return f"{group_id}.{head}.0.{taken_ms}"
 
 
-def asides_in(folder: Path) -> list[Aside]:
+def retained_in(folder: Path) -> list[RetainedData]:
     """Return the retained data in this folder, the newest first."""
     found = (_described(one) for one in folder.glob("*"))
     return sorted(filter(None, found), key=lambda one: -one.at_ms)
 
 
-def aside_of(folder: Path, group_id: str, epoch: int) -> Aside | None:
+def retained_of(folder: Path, group_id: str, epoch: int) -> RetainedData | None:
     """Return the data of this epoch of a volume group; None if the folder lacks it."""
     return next(map(_described, folder.glob(f"{group_id}.{epoch}.*")), None)
 
 
 @lru_cache(maxsize=1_000)  # nothing writes to retained data
-def _described(path: Path) -> Aside | None:
+def _described(path: Path) -> RetainedData | None:
     if (parts := _ID.fullmatch(path.name)) is None:
         return None
-    aside = Aside(
+    retained = RetainedData(
         id=parts[0],
         group_id=parts[1],
         epoch=int(parts[3]),
@@ -52,15 +52,15 @@ def _described(path: Path) -> Aside | None:
     )
     sizes, written_ms = _measured(path / "volumes")
     size_bytes = None if written_ms is None else sum(sizes.values())
-    return evolve(aside, sizes=sizes, size_bytes=size_bytes, written_ms=written_ms)
+    return evolve(retained, sizes=sizes, size_bytes=size_bytes, written_ms=written_ms)
 
 
-def publish(clone: Path, aside: Path, label: str) -> None:
+def publish(clone: Path, retained: Path, label: str) -> None:
     """Turn the writable clone of a kept snapshot into retained data, durably and in one step."""
     (clone / LABEL_FILE).write_text(label)
     system.sync(clone)
-    clone.rename(aside)
-    system.sync(aside)
+    clone.rename(retained)
+    system.sync(retained)
 
 
 def snapshot_sizes(groups: Path) -> dict[str, dict[str, int]]:

@@ -9,26 +9,26 @@ from typing import Protocol
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.aside_folders import asides_in, snapshot_sizes
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import names_in
 from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
+from meshswarm.features.standby.agent.btrfs.retained import retained_in, snapshot_sizes
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.standby_messages import (
-    ASIDES,
-    READ_ASIDE,
-    REMOVE_ASIDE,
+    LIST_RETAINED,
+    READ_RETAINED,
+    REMOVE_RETAINED,
     SNAPSHOT_SIZES,
-    Aside,
-    AsideOrder,
+    RetainedData,
+    RetainedOrder,
 )
 
 MAX_LISTED = 1_000
 
 
-class AsidePool(Protocol):
+class RetainingPool(Protocol):
     """A pool with the folder `asides` in its `root`."""
 
     root: Path
@@ -41,35 +41,35 @@ class AsidePool(Protocol):
         """Delete a folder of the pool."""
 
 
-async def pool_with(pools: Sequence[AsidePool], aside_id: str) -> AsidePool:
+async def pool_with(pools: Sequence[RetainingPool], retained_id: str) -> RetainingPool:
     """Return the pool that has this retained data, or else the first one."""
     for pool in pools[1:]:
-        if aside_id in await asyncio.to_thread(names_in, pool.root / "asides"):
+        if retained_id in await asyncio.to_thread(names_in, pool.root / "asides"):
             return pool
     return pools[0]
 
 
-class Asides:
+class RetainedCalls:
     """The folders `asides/SET.EPOCH.TIME` of a node's pools. Each is a former `live`."""
 
-    def __init__(self, pool: AsidePool, *others: AsidePool) -> None:
+    def __init__(self, pool: RetainingPool, *others: RetainingPool) -> None:
         self._pool, self._pools = pool, (pool, *others)
 
     def serve(self, endpoint: Endpoint) -> None:
         """Answer the calls of clients."""
-        serve_call(endpoint, ASIDES, self.listed)
+        serve_call(endpoint, LIST_RETAINED, self.listed)
         serve_call(endpoint, SNAPSHOT_SIZES, self._snapshot_sizes)
-        serve_stream(endpoint, READ_ASIDE, self.read)
-        serve_call(endpoint, REMOVE_ASIDE, self.remove)
+        serve_stream(endpoint, READ_RETAINED, self.read)
+        serve_call(endpoint, REMOVE_RETAINED, self.remove)
 
     async def listed(self, request: Request) -> Reply:
         """List the retained data, the newest first."""
-        found: list[Aside] = []
+        found: list[RetainedData] = []
         for pool in self._pools:
             async with pool.used():
-                found += await asyncio.to_thread(asides_in, pool.root / "asides")
+                found += await asyncio.to_thread(retained_in, pool.root / "asides")
         found.sort(key=lambda one: -one.at_ms)
-        return Reply(codec.unstructure(found[:MAX_LISTED], list[Aside]))
+        return Reply(codec.unstructure(found[:MAX_LISTED], list[RetainedData]))
 
     async def _snapshot_sizes(self, request: Request) -> Reply:
         async with self._pool.used():
@@ -77,19 +77,19 @@ class Asides:
 
     async def read(self, request: Request) -> AsyncIterator[Chunk]:
         """Yield the archive of one volume, and then its length."""
-        order, length = codec.structure(request.body, AsideOrder), 0
+        order, length = codec.structure(request.body, RetainedOrder), 0
         if len(order.volumes) != 1:
             raise Invalid("an archive has exactly one volume")
         pool = await pool_with(self._pools, order.id)
         async with pool.used():
-            aside = await self._find(pool, order)
-            if aside is None or order.volumes[0] not in aside.volumes:
+            retained = await self._find(pool, order)
+            if retained is None or order.volumes[0] not in retained.volumes:
                 raise NotFound(
                     f"{order.volumes[0]:.100} is not retained as {order.id:.100}",
                     hint="meshswarm backup ls",
                 )
             command = folders.packing(
-                pool.root / "asides" / aside.id / "volumes" / order.volumes[0]
+                pool.root / "asides" / retained.id / "volumes" / order.volumes[0]
             )
             async with aclosing(system.output_of(*command)) as pieces:
                 async for piece in pieces:
@@ -99,15 +99,17 @@ class Asides:
 
     async def remove(self, request: Request) -> Reply:
         """Delete retained data, unless it is gone already."""
-        order = codec.structure(request.body, AsideOrder)
+        order = codec.structure(request.body, RetainedOrder)
         pool = await pool_with(self._pools, order.id)
         async with pool.used():
-            if (aside := await self._find(pool, order)) is not None:
-                if set(order.volumes) != set(aside.volumes):
-                    raise Conflict(f"name all volumes of {aside.id}: {', '.join(aside.volumes)}")
-                await pool.discard(pool.root / "asides" / aside.id)
+            if (retained := await self._find(pool, order)) is not None:
+                if set(order.volumes) != set(retained.volumes):
+                    raise Conflict(
+                        f"name all volumes of {retained.id}: {', '.join(retained.volumes)}"
+                    )
+                await pool.discard(pool.root / "asides" / retained.id)
         return Reply()
 
-    async def _find(self, pool: AsidePool, order: AsideOrder) -> Aside | None:
-        found = await asyncio.to_thread(asides_in, pool.root / "asides")
+    async def _find(self, pool: RetainingPool, order: RetainedOrder) -> RetainedData | None:
+        found = await asyncio.to_thread(retained_in, pool.root / "asides")
         return next((one for one in found if one.id == order.id), None)

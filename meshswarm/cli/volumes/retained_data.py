@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.standby.copies import asides, read_aside, remove_aside
+from meshswarm.actions.standby.copies import read_retained, remove_retained, retained_data
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.listing import Filters, Watch, show_listings
 from meshswarm.cli.terminal.messages import confirm, say
@@ -22,7 +22,7 @@ from meshswarm.client import Client
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.wording import listed, size
 from meshswarm.model.node import Node
-from meshswarm.model.standby_messages import Aside
+from meshswarm.model.standby_messages import RetainedData
 from meshswarm.reports.wording import instant
 from meshswarm.store.view import Table, View
 
@@ -58,7 +58,9 @@ def ls(
             Column("LAST WRITE", "last_write"),
             Column("SINCE", "since"),
         )
-        return Listing(columns=columns, rows=[aside_row(*one) for one in await _all(client, view)])
+        return Listing(
+            columns=columns, rows=[retained_row(*one) for one in await _all(client, view)]
+        )
 
     async def ever(client: Client) -> AsyncGenerator[Listing]:
         while True:  # only the nodes know this data, so no change of the state announces it
@@ -68,15 +70,15 @@ def ls(
     show_listings(options_of(ctx, output), once, ever, filters=filters, watch=watch)
 
 
-def aside_row(node: Node, aside: Aside) -> Row:
+def retained_row(node: Node, retained: RetainedData) -> Row:
     """Return retained data, for programs."""
     return {
-        "name": aside.id,
-        "volumes": list(aside.volumes),
+        "name": retained.id,
+        "volumes": list(retained.volumes),
         "node": node.name,
-        "since": instant(aside.at_ms),
-        "size_bytes": aside.size_bytes,
-        "last_write": instant(aside.written_ms or 0),
+        "since": instant(retained.at_ms),
+        "size_bytes": retained.size_bytes,
+        "last_write": instant(retained.written_ms or 0),
     }
 
 
@@ -100,12 +102,12 @@ def save(
     """
 
     async def work(client: Client) -> str:
-        node, aside = await _find(client, name)
-        if volume is None and len(aside.volumes) != 1:
-            raise Invalid(f"{name} has {listed(aside.volumes)}", hint="choose with --volume")
-        chosen, total = volume or aside.volumes[0], 0
+        node, retained = await _find(client, name)
+        if volume is None and len(retained.volumes) != 1:
+            raise Invalid(f"{name} has {listed(retained.volumes)}", hint="choose with --volume")
+        chosen, total = volume or retained.volumes[0], 0
         with written(file) as target, progress("received") as report:
-            async with aclosing(read_aside(client, node, aside, chosen)) as pieces:
+            async with aclosing(read_retained(client, node, retained, chosen)) as pieces:
                 async for piece in pieces:
                     total += await asyncio.to_thread(target.write, piece)
                     report(total)
@@ -125,22 +127,24 @@ def remove(ctx: typer.Context, name: Name, yes: Yes = False, output: Output = No
     Example: `meshswarm volume aside rm NAME`
     """
     options = options_of(ctx, output)
-    node, aside = ask(options, lambda client: _find(client, name))
-    danger = f"no other node has the last writes to {listed(aside.volumes)} that {node.name} keeps"
+    node, retained = ask(options, lambda client: _find(client, name))
+    danger = (
+        f"no other node has the last writes to {listed(retained.volumes)} that {node.name} keeps"
+    )
     confirm(danger, "Delete them?", yes=yes)
-    ask(options, lambda client: remove_aside(client, node, aside))
+    ask(options, lambda client: remove_retained(client, node, retained))
     show(options, effects([(name, "removed")]))
 
 
-async def _all(client: Client, view: View) -> list[tuple[Node, Aside]]:
-    found, silent = await asides(client, view)
+async def _all(client: Client, view: View) -> list[tuple[Node, RetainedData]]:
+    found, silent = await retained_data(client, view)
     for name, why in sorted(silent.items()):
         say(f"warning: no answer from {name}: {why}")
     return found
 
 
-async def _find(client: Client, name: str) -> tuple[Node, Aside]:
-    for node, aside in await _all(client, await client.read(Table.NODES)):
-        if aside.id == name:
-            return node, aside
+async def _find(client: Client, name: str) -> tuple[Node, RetainedData]:
+    for node, retained in await _all(client, await client.read(Table.NODES)):
+        if retained.id == name:
+            return node, retained
     raise NotFound(f"no node retains {name!r:.100}", hint="meshswarm volume aside ls")
