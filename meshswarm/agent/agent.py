@@ -146,7 +146,7 @@ class Agent:
         self.symptoms = SymptomReporter(self.identity, self.session.propose)
         self.symptoms.on_change = self.session.describe_again
         if (docker := self.runtimes.get(RuntimeKind.DOCKER)) is not None:
-            self.symptoms.sources.append(lambda: docker.board.ailment)
+            self.symptoms.sources.append(lambda: docker.board.condition)
         if self.traffic is not None:
             self.symptoms.of_links = self.traffic.symptoms
         self.parts = self._own_parts()

@@ -1,4 +1,4 @@
-"""Report what ails this host. The leader's verdict is in `control.nodes.ailments`."""
+"""Report this host's conditions. The leader's verdict is in `control.nodes.conditions`."""
 
 import asyncio
 import logging
@@ -8,7 +8,7 @@ from attrs import evolve
 
 from meshswarm.agent.settings import AgentIdentity
 from meshswarm.errors import MeshswarmError
-from meshswarm.model.ailment import Ailment, Symptoms
+from meshswarm.model.node_condition import NodeCondition, Symptoms
 from meshswarm.store.commands import Command
 from meshswarm.store.topics.nodes import ReportSymptoms
 
@@ -24,7 +24,7 @@ class SymptomReporter:
     """
 
     def __init__(self, me: AgentIdentity, propose: Callable[[Command], Awaitable[None]]) -> None:
-        self.sources: list[Callable[[], Ailment | None]] = []
+        self.sources: list[Callable[[], NodeCondition | None]] = []
         self.of_links: Callable[[], Symptoms] = Symptoms
         self.on_change: Callable[[], None] = lambda: None
         self._me, self._propose = me, propose
@@ -44,11 +44,11 @@ class SymptomReporter:
     async def report(self) -> None:
         """Propose the present symptoms, unless the cluster has them. Raises `MeshswarmError`."""
         async with self._turn:
-            ailments = tuple(filter(None, (source() for source in self.sources)))
-            symptoms, me = evolve(self.of_links(), ailments=ailments), self._me
+            conditions = tuple(filter(None, (source() for source in self.sources)))
+            symptoms, me = evolve(self.of_links(), conditions=conditions), self._me
             if symptoms == self._reported:
                 return
-            for one in ailments if self._reported is not None else ():
+            for one in conditions if self._reported is not None else ():
                 log.warning("this node cannot serve its tasks: %s", one.message)
             self.on_change()
             self._reported = None

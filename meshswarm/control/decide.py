@@ -7,7 +7,7 @@ from attrs import frozen
 from meshswarm.control.attempts import for_successors, without_stranded
 from meshswarm.control.jobs.fires import fire_jobs
 from meshswarm.control.networks import keep_networks
-from meshswarm.control.nodes.ailments import judge_ailments
+from meshswarm.control.nodes.conditions import judge_conditions
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.nodes.lost_tasks import give_up_tasks, revisit_replaced
 from meshswarm.control.nodes.misplaced_tasks import mark_misfits_on, move_misfits
@@ -113,7 +113,7 @@ def _run_steps(
     dirty = None if dirty is None else dirty | tasks_of_forgotten(view, dirty)
     note_volumes(state, dirty)
     judged = judge(state, liveness, policy)
-    judge_ailments(state)
+    judge_conditions(state)
     _drive_volume_groups(state, judged.silent_ms, liveness, policy)
     give_up_tasks(state, dirty, judged.silent_ms, liveness, policy)
     move_misfits(state, _changed(state, dirty))
@@ -183,7 +183,7 @@ def _settle_services(state: PassState, changed: frozenset[Key] | None) -> list[S
         if state.is_full or (len(state.commands) == before and not displaced):
             break
     if state.commands:  # new tasks that fit only an unhealthy node leave it as soon as they can
-        mark_misfits_on(state, state.sick_nodes)
+        mark_misfits_on(state, state.unhealthy_nodes)
     return visited
 
 

@@ -265,8 +265,8 @@ class PassState:
         return [task for task in rows if task.is_live and task.id != replaced.id]
 
     def _is_stranded(self, replaced: Task) -> bool:
-        sick = self.sick_for(self.view.spec_of(replaced).task)
-        left = sick if replaced.node_id in sick else {replaced.node_id}
+        unhealthy = self.unhealthy_for(self.view.spec_of(replaced).task)
+        left = unhealthy if replaced.node_id in unhealthy else {replaced.node_id}
         successors = self.successors_of(replaced)
         if not successors:  # a global task (slot 0) is replaced on its own node, so it is safe
             return self.is_full and replaced.slot > 0
@@ -278,14 +278,18 @@ class PassState:
         )
 
     @cached_property
-    def sick_nodes(self) -> frozenset[NodeId]:
+    def unhealthy_nodes(self) -> frozenset[NodeId]:
         """Return the nodes that get only tasks that fit nowhere else. A pass judges them first."""
-        return frozenset(one.id for one in self.view.nodes.values() if one.ailments and one.is_sick)
+        return frozenset(
+            one.id for one in self.view.nodes.values() if one.conditions and one.is_unhealthy
+        )
 
-    def sick_for(self, spec: TaskSpec) -> frozenset[NodeId]:
-        """Return those of `sick_nodes` whose conditions harm a task with this spec."""
+    def unhealthy_for(self, spec: TaskSpec) -> frozenset[NodeId]:
+        """Return those of `unhealthy_nodes` whose conditions harm a task with this spec."""
         nodes = self.view.nodes
-        return frozenset(one for one in self.sick_nodes if nodes[one].is_sick_for(spec.runtime))
+        return frozenset(
+            one for one in self.unhealthy_nodes if nodes[one].is_unhealthy_for(spec.runtime)
+        )
 
     def wake(self, at_ms: int) -> None:
         """Make another pass at this instant, even if no row changes."""

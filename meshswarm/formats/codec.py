@@ -43,7 +43,7 @@ _ATTRIBUTE_NAMES: dict[type, dict[str, str]] = {}
 
 
 def stored_as[T](name: str = "", /, **attributes: str) -> Callable[[type[T]], type[T]]:
-    """Return a decorator that keeps the released names of a renamed attrs class and its attributes.
+    """Return a decorator that keeps the released names of a renamed class and its attributes.
 
     Logs, files, messages and JSON have these names. Programs can read the attributes by them too,
     as `docs/tables.md` says. Write the decorator above `@frozen`, which makes a new class.

@@ -7,9 +7,9 @@ from attrs import Factory, frozen
 
 from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId, Version
-from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.entry import AddressFacts
 from meshswarm.model.network import Wire
+from meshswarm.model.node_condition import ConditionKind, NodeCondition, Symptoms
 from meshswarm.model.resources import DeviceOffer, Resources
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.standby import PoolFacts
@@ -29,9 +29,9 @@ SHUTTING_DOWN = "shutting down"
 CLOCK_SET = "clock set"
 """The event of a leader that has set the cluster's time back."""
 
-SICK, WELL = "sick", "well"
+UNHEALTHY_EVENT, WELL = "sick", "well"
 """The events of a node that has become unhealthy, and of one that has recovered."""
-UNHEALTHY = "unhealthy"  # `SICK` as people read it
+UNHEALTHY = "unhealthy"  # `UNHEALTHY_EVENT` as people read it
 
 LEFT_OUT, REJOINED = "left out", "rejoined"
 """The events of one of two managers: a recovery went on without it, and it has learned of that."""
@@ -135,7 +135,9 @@ class NodeEvent:
     message: str = ""
 
 
-@stored_as(is_sick_for_groups="is_sick_for_sets")
+@stored_as(
+    is_unhealthy_for_groups="is_sick_for_sets", conditions="ailments", is_unhealthy="is_sick"
+)
 @frozen(kw_only=True)
 class Node:
     """A node in the store."""
@@ -175,7 +177,7 @@ class Node:
     """The number from which the node's addresses follow (`model.addresses`); 0 if it has none."""
     symptoms: Symptoms = Symptoms()
     """The last report of the node's present process."""
-    ailments: tuple[Ailment, ...] = ()
+    conditions: tuple[NodeCondition, ...] = ()
     """The leader's verdict on the symptoms of all nodes."""
     version: Version = Version(0)
 
@@ -196,27 +198,27 @@ class Node:
         return marks[-1:] == [LEFT_OUT]
 
     @property
-    def is_sick(self) -> bool:
+    def is_unhealthy(self) -> bool:
         """Return whether tasks are better off on a node without this node's conditions."""
-        return self.is_sick_for(RuntimeKind.DOCKER)
+        return self.is_unhealthy_for(RuntimeKind.DOCKER)
 
-    def is_sick_for(self, runtime: RuntimeKind) -> bool:
-        """Return `is_sick` for the tasks of one runtime. Plain processes need no engine."""
-        harmless = () if runtime is RuntimeKind.DOCKER else (AilmentKind.ENGINE,)
-        ailments = (one for one in self.ailments if one.kind not in harmless)
-        return any(one.kind.harms_all_tasks and not one.is_shared for one in ailments)
+    def is_unhealthy_for(self, runtime: RuntimeKind) -> bool:
+        """Return `is_unhealthy` for the tasks of one runtime. Plain processes need no engine."""
+        harmless = () if runtime is RuntimeKind.DOCKER else (ConditionKind.ENGINE,)
+        conditions = (one for one in self.conditions if one.kind not in harmless)
+        return any(one.kind.harms_all_tasks and not one.is_shared for one in conditions)
 
     @property
-    def is_sick_for_groups(self) -> bool:
+    def is_unhealthy_for_groups(self) -> bool:
         """Return whether volume groups should leave the node. Every kind of condition counts."""
-        return not all(one.is_shared for one in self.ailments)
+        return not all(one.is_shared for one in self.conditions)
 
     @property
-    def sickness(self) -> str:
+    def why_unhealthy(self) -> str:
         """Return the conditions as a clause; "" if the node has none, or is down."""
-        present = () if self.state is NodeState.DOWN else self.ailments
+        present = () if self.state is NodeState.DOWN else self.conditions
         return ", and ".join(one.message for one in present)
 
-    def suffers(self, *kinds: AilmentKind) -> bool:
+    def suffers(self, *kinds: ConditionKind) -> bool:
         """Return whether the node has a condition of one of these kinds."""
-        return any(one.kind in kinds for one in self.ailments)
+        return any(one.kind in kinds for one in self.conditions)

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from attrs import evolve, frozen
 
 from meshswarm.ids import NodeId
-from meshswarm.model.ailment import Symptoms
+from meshswarm.model.node_condition import Symptoms
 
 BURST = 6
 """How many pings a doubted node gets in each round. The others get one."""

@@ -33,6 +33,7 @@ CONFIRM_S = 5.0
 """How long a task that leaves waits for all nodes to stop sending it new connections."""
 
 
+@codec.stored_as(is_unhealthy="is_sick")
 @frozen(kw_only=True)
 class NodeRoute:
     """How a node is reached."""
@@ -46,7 +47,7 @@ class NodeRoute:
     is_away: bool = False
     """Whether the node announced a restart or a shutdown, and has not returned."""
     is_drained: bool = False
-    is_sick: bool = False
+    is_unhealthy: bool = False
     interfaces: tuple[str, ...] = ()
     """The host's own addresses, as in `AddressFacts`."""
 
@@ -193,7 +194,7 @@ def _node_route(node: Node) -> NodeRoute:
         is_down=node.state is NodeState.DOWN,
         is_away=node.restart_ms > 0 or node.is_shutting_down,
         is_drained=node.availability is Availability.DRAIN,
-        is_sick=node.is_sick,
+        is_unhealthy=node.is_unhealthy,
         interfaces=facts.interfaces if (facts := node.description.floating) else (),
     )
 

@@ -120,7 +120,7 @@ def _add_disks(agent: Agent) -> None:
     agent.parts["disks"] = watch.run
     agent.parts["disk use"] = watch.use.run
     agent.parts["disk faults"] = watch.keep_examining
-    agent.symptoms.sources.append(lambda: watch.ailment)
+    agent.symptoms.sources.append(lambda: watch.condition)
 
 
 def _add_compose_projects(agent: Agent) -> None:

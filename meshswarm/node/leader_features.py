@@ -4,7 +4,7 @@ from functools import partial
 
 from meshswarm.agent.agent import Agent, Work
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.cluster.members.leader_choice import leave_if_sick
+from meshswarm.cluster.members.leader_choice import leave_if_unhealthy
 from meshswarm.cluster.members.witness import LinkWatch
 from meshswarm.features.alerts.leader.notifier import Notifier
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
@@ -73,7 +73,7 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
     sources = sources_of(manager, endpoint, agent.reach)
     notifier = Notifier(manager, manager.identity.cluster_name)
     parts: dict[str, Work] = {
-        "unhealthy leader": partial(leave_if_sick, manager.driver, manager.proposals),
+        "unhealthy leader": partial(leave_if_unhealthy, manager.driver, manager.proposals),
         "certificates": CertificateKeeper(manager, endpoint).run,
         "last words": LastWordsKeeper(manager).run,
         "address": AddressMover(manager).run,

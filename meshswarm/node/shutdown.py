@@ -12,7 +12,7 @@ from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import NODES, Lane
 from meshswarm.mesh.requests import Reply, Request
-from meshswarm.model.ailment import Ailment, AilmentKind
+from meshswarm.model.node_condition import ConditionKind, NodeCondition
 from meshswarm.node import systemd
 from meshswarm.node.role import RoleWatch
 from meshswarm.settings import Settings
@@ -70,7 +70,9 @@ async def hand_groups_over_if_stop(settings: Settings, agent: Agent, roles: Role
         return
     if not await asyncio.to_thread(is_stopped_for_good):
         return
-    agent.symptoms.sources.append(lambda: Ailment(AilmentKind.STOPPING, "its node was stopped"))
+    agent.symptoms.sources.append(
+        lambda: NodeCondition(ConditionKind.STOPPING, "its node was stopped")
+    )
     systemd.notify(f"EXTEND_TIMEOUT_USEC={round(1e6 * (limit_s + SPARE_S))}")
     try:
         async with asyncio.timeout(ANSWER_S):

@@ -15,7 +15,15 @@ from meshswarm.formats.plain_text import plain_line
 from meshswarm.model.autoscale import StepReason
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.job import Run
-from meshswarm.model.node import CLOCK_SET, SHUTTING_DOWN, SICK, UNHEALTHY, WELL, Node, NodeState
+from meshswarm.model.node import (
+    CLOCK_SET,
+    SHUTTING_DOWN,
+    UNHEALTHY,
+    UNHEALTHY_EVENT,
+    WELL,
+    Node,
+    NodeState,
+)
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
 from meshswarm.model.standby import VolumeGroup
@@ -397,12 +405,20 @@ def _node_changes(known: Node | None, node: Node, now_ms: int) -> Iterator[Event
         yield _node(node, "joined", now_ms, f"as {node.role.value}")
         return
     if known.state is not node.state:
-        event = state_in_words(node).replace(UNHEALTHY, SICK)
+        event = state_in_words(node).replace(UNHEALTHY, UNHEALTHY_EVENT)
         yield _node(node, event, node.since_ms or now_ms, node.message)
     if known.incarnation != node.incarnation:
         yield _node(node, "restarted", now_ms)
     for one in node.events:
-        is_news = one.event in (DISK_LOW, DISK_OK, LEADER, FORGOT, SHUTTING_DOWN, SICK, WELL)
+        is_news = one.event in (
+            DISK_LOW,
+            DISK_OK,
+            LEADER,
+            FORGOT,
+            SHUTTING_DOWN,
+            UNHEALTHY_EVENT,
+            WELL,
+        )
         if (is_news or one.event == CLOCK_SET) and one not in known.events:
             yield _node(node, one.event, one.at_ms, one.message)
     if known.availability is not node.availability:

@@ -33,7 +33,7 @@ def state_in_words(node: Node) -> str:
     """Return the node's state, or that it is unhealthy, restarts or shuts down."""
     if node.is_shutting_down and node.state is not NodeState.DOWN:
         return "shut down" if node.restart_ms else SHUTTING_DOWN
-    if node.sickness and node.state is NodeState.READY and not node.restart_ms:
+    if node.why_unhealthy and node.state is NodeState.READY and not node.restart_ms:
         return UNHEALTHY
     return "restarting" if is_restarting(node) else node.state.value
 

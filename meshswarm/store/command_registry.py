@@ -429,10 +429,11 @@ REGISTRY: Mapping[type, Row] = {
         lambda c, _: f"network {c.network.name} has {count(len(c.network.services), 'service')}",
     ),
     network_commands.ForgetNetwork: Row(networks.forget_network, "forget network {name}"),
-    node_commands.SetAilments: Row(
-        nodes.set_ailments,
+    node_commands.SetConditions: Row(
+        nodes.set_conditions,
         lambda c, view: (
-            f"node {say.Phrases(c, view)['node_id']} is {'unhealthy' if c.ailments else 'healthy'}"
+            f"node {say.Phrases(c, view)['node_id']} is "
+            f"{'unhealthy' if c.conditions else 'healthy'}"
         ),
     ),
     node_commands.RecordNodeEvent: Row(nodes.record_event, say.record_node_event),

@@ -163,9 +163,9 @@ def test_a_tasks_life_is_told_as_it_goes() -> None:
             node_id=NodeId("idn2"), reports=(TaskReport(task_id=running.id, status=status),)
         )
 
-    sick = after(view, report(health=Health.UNHEALTHY, message="no answer"))
-    assert [("task", f"{WEB}.1", "unhealthy")] == reported(sick)
-    assert sick[0].message == "no answer"
+    unhealthy = after(view, report(health=Health.UNHEALTHY, message="no answer"))
+    assert [("task", f"{WEB}.1", "unhealthy")] == reported(unhealthy)
+    assert unhealthy[0].message == "no answer"
     stopped = after(view, SetDesired(task_id=running.id, desired=DesiredState.SHUTDOWN))
     assert [("task", f"{WEB}.1", "asked to stop")] == reported(stopped)
     assert [("task", f"{WEB}.1", "forgotten")] == reported(

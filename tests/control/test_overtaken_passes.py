@@ -5,7 +5,7 @@ from attrs import evolve
 
 from meshswarm.control.standby.takeovers import PAUSE_MS
 from meshswarm.control.volumes.transfers import STALL_MS
-from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.resources import Resources
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume_transfer import TransferKind
@@ -60,7 +60,7 @@ def test_tasks_return_to_the_primary_if_a_move_is_cancelled_just_before_its_swit
 
 def test_no_task_starts_if_a_volume_group_is_seized_just_before_its_switch():
     world = StandbyWorld.with_db()
-    world.sicken(A, AilmentKind.DISK)
+    world.make_unhealthy(A, ConditionKind.DISK)
     _overtake_switch(world, SeizeVolumeGroup(id=world.row.id, epoch=world.row.epoch))
     assert (A.id, {}) == (world.row.primary, world.running())
 
@@ -110,7 +110,7 @@ def test_a_restore_fails_if_a_takeover_begins_just_after_it():
 def test_a_seizure_that_takes_the_number_of_a_planned_takeover_still_waits_for_the_fence():
     world = StandbyWorld.with_db()
     world.deploy(stateful("db", "data", replicas=0))
-    world.sicken(A, AilmentKind.DISK)
+    world.make_unhealthy(A, ConditionKind.DISK)
     world.wait(2_000)
     world.do(CancelTakeover(id=world.row.id, takeover=1, message="it failed"))
     world.now_ms += PAUSE_MS

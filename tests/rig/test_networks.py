@@ -82,7 +82,7 @@ def shop(stack):
 
 
 def is_troubled(node):
-    return node.ailments or "no answer" in str(node.description.wire.problems)
+    return node.conditions or "no answer" in str(node.description.wire.problems)
 
 
 @contextmanager

@@ -14,7 +14,7 @@ from functools import partial
 
 import pytest
 
-from tests.rig.test_sick_hosts import outage_s
+from tests.rig.test_unhealthy_hosts import outage_s
 from tests.support.dev import eventually
 from tests.support.released import ROOT
 from tests.support.servers import (
@@ -179,14 +179,14 @@ def test_the_loss_of_the_witness_stops_nothing(site):
 
 
 def test_the_witness_tells_which_server_has_the_lossy_link(site):
-    sick = primary(site)
-    with checked_writer(site, other(sick)):
-        site.rig.lose(sick, 0.3)
+    unhealthy = primary(site)
+    with checked_writer(site, other(unhealthy)):
+        site.rig.lose(unhealthy, 0.3)
         try:
-            eventually(lambda: state_of(site).node_named(sick).is_sick)
-            assert not state_of(site).node_named(other(sick)).ailments
+            eventually(lambda: state_of(site).node_named(unhealthy).is_unhealthy)
+            assert not state_of(site).node_named(other(unhealthy)).conditions
         finally:
-            site.rig.lose(sick, 0)
+            site.rig.lose(unhealthy, 0)
 
 
 def test_a_rolling_reboot_takes_all_three_in_turn(site):

@@ -19,9 +19,12 @@ LONGEST = (
 )
 """These start after the files with the marker `servers`. CI's table of files shows the order."""
 
-ON_SERVERS = tuple(f"tests/rig/test_{name}.py" for name in ("over_ssh", "upgrade", "sick_hosts"))
+ON_SERVERS = tuple(
+    f"tests/rig/test_{name}.py" for name in ("over_ssh", "upgrade", "unhealthy_hosts")
+)
 ON_OTHER_SERVERS = tuple(
-    f"tests/rig/test_{name}.py" for name in ("first_server", "tutorial", "chores", "sick_postgres")
+    f"tests/rig/test_{name}.py"
+    for name in ("first_server", "tutorial", "chores", "unhealthy_postgres")
 )
 """The files of each group run one after the other, since each takes 5 GB of memory."""
 

@@ -5,8 +5,8 @@ from typing import Any
 from attrs import evolve
 
 from meshswarm.ids import NodeId
-from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.node import Node
+from meshswarm.model.node_condition import ConditionKind, NodeCondition, Symptoms
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.standby import CopyState, PoolFacts, StandbyPolicy, VolumeGroup
 from meshswarm.model.task import Task, TaskState
@@ -82,8 +82,8 @@ class StandbyWorld(ModelWorld):
             assert self.propose(PutService(spec=spec)).error is None
         self.work()
 
-    def sicken(self, one: Node, *kinds: AilmentKind) -> None:
-        """Let the node report these ailments, and no others."""
+    def make_unhealthy(self, one: Node, *kinds: ConditionKind) -> None:
+        """Let the node report these conditions, and no others."""
         self.do(symptoms_report(one, *kinds))
 
     def check(self, one: Node, obstacle: str = "db: there is no /etc/site.conf") -> None:
@@ -181,7 +181,9 @@ def standby_report(
     return ReportStandby(id=row.id, node_id=node_id, revision=row.revision, state=state, **fields)
 
 
-def symptoms_report(one: Node, *kinds: AilmentKind) -> ReportSymptoms:
-    """Return a node's report that it has these ailments."""
-    symptoms = Symptoms(ailments=tuple(Ailment(kind, f"its {kind.value} fails") for kind in kinds))
+def symptoms_report(one: Node, *kinds: ConditionKind) -> ReportSymptoms:
+    """Return a node's report that it has these conditions."""
+    symptoms = Symptoms(
+        conditions=tuple(NodeCondition(kind, f"its {kind.value} fails") for kind in kinds)
+    )
     return ReportSymptoms(node_id=one.id, incarnation=one.incarnation, symptoms=symptoms)

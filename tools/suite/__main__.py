@@ -73,7 +73,7 @@ ON_SERVERS = {
     "install": ("over_ssh",),
     "upgrade": ("upgrade",),
     "chores": ("chores",),
-    "sick": ("sick_hosts", "sick_postgres"),
+    "unhealthy": ("unhealthy_hosts", "unhealthy_postgres"),
     "witness": ("witness",),
     "ubuntu": ("like_ubuntu",),
 }

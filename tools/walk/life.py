@@ -22,7 +22,7 @@ from tools.walk.steps import RELEASE, Step
 from tools.walk.verdicts import is_reading
 from tools.walk.visitor import visiting
 from tools.walk.watch import Watch, lasting
-from tools.walk.world import AILMENTS, World
+from tools.walk.world import HOST_FAULTS, World
 
 REPORT_S, HEAL_S = 15.0, 120.0
 """How long reports may lag behind the hosts, and how long the app may take to return."""
@@ -32,7 +32,7 @@ LOSS_S = 15.0
 
 ONLY_OURS = (
     *("move-in", "bad-release", "rehearse", "rollback", "commit", "drain", "backup"),
-    *("search-logs", "read-as-neighbour", *AILMENTS),
+    *("search-logs", "read-as-neighbour", *HOST_FAULTS),
 )
 REPEATABLE = ("up", "stop", "start", "down", "scale")
 COMPOSE_TRIPS = re.compile(r"network \w{64} not found|has no healthcheck configured")
@@ -147,7 +147,7 @@ class Life:
         return Outcome(done=done, before=before, after=after, events=events, tokens=dict(tokens))
 
     def _act(self, step: Step) -> Done:
-        if step.kind in (*AILMENTS, "drain"):
+        if step.kind in (*HOST_FAULTS, "drain"):
             return self._disturb(step)
         own = {
             "move-in": self._move_in,
@@ -334,7 +334,9 @@ class Life:
         else:
             self.script.append(f"# {step.kind} on the host {host}")
             back_s = self._watch.promised_s(self.project) if step.kind == "unplug" else None
-            self.world.ail(step.kind, host, lambda: self._look_at_outage(host, before, back_s))
+            self.world.give_condition(
+                step.kind, host, lambda: self._look_at_outage(host, before, back_s)
+            )
         self._faults += lasting(lambda: self._unhealed(before), HEAL_S)
         for one in (one for one in self.ours.running() if one.role == "db"):
             kept = one.facts["rows"]
@@ -344,7 +346,7 @@ class Life:
 
     def _look_at_outage(self, host: str, before: list[Container], back_s: int | None) -> None:
         self._faults += lasting(lambda: self._watch.overlooked(host), REPORT_S)
-        if back_s is not None:  # the outage has lasted `AILING_S` already, which is the slack
+        if back_s is not None:  # the outage has lasted `UNHEALTHY_S` already, which is the slack
             self._faults += lasting(lambda: self._watch.stranded(before, host), back_s)
 
     def _may_lose(self, kept: str, since_s: float) -> bool:

@@ -14,10 +14,10 @@ from tools.rig.engine import Engine
 from tools.rig.fleet import CLIENTS, Fleet, fleet
 from tools.walk.app import saved_image, saved_postgres_image
 
-AILMENTS = ("reboot", "stop-engine", "freeze-node", "unplug")
+HOST_FAULTS = ("reboot", "stop-engine", "freeze-node", "unplug")
 
-AILING_S = 18.0
-"""How long an ailment lasts. That is enough for the cluster to replace the host."""
+UNHEALTHY_S = 18.0
+"""How long a condition lasts. That is enough for the cluster to replace the host."""
 
 SETTINGS = {"MESHSWARM_LIVENESS_SUSPECT_MS": "6000", "MESHSWARM_LIVENESS_DOWN_MS": "12000"}
 """A busy machine must not look like a lost host."""
@@ -57,27 +57,27 @@ class World:
             subprocess.run([*git, *words.split()], check=True)
         return f"git://{self.rig.address(CLIENTS)}/{folder.name}"
 
-    def ail(self, ailment: str, host: str, look: Callable[[], None]) -> None:
-        """Let the host suffer one of the `AILMENTS`, and recover. Call `look` just before that,
+    def give_condition(self, condition: str, host: str, look: Callable[[], None]) -> None:
+        """Let the host suffer one of the `HOST_FAULTS`, and recover. Call `look` just before that,
         unless the host only reboots."""
         hosts, engine = self.hosts, self.hosts.engines[host]
-        match ailment:
+        match condition:
             case "reboot":
                 hosts.crash(host)
                 hosts.boot(host)
             case "stop-engine":
                 engine.stop()
-                time.sleep(AILING_S)
+                time.sleep(UNHEALTHY_S)
                 look()
                 engine.start()
             case "freeze-node":
                 hosts.signal_node(host, signal.SIGSTOP)
-                time.sleep(AILING_S)
+                time.sleep(UNHEALTHY_S)
                 look()
                 hosts.signal_node(host, signal.SIGCONT)
             case "unplug":
                 self.rig.unplug(host)
-                time.sleep(AILING_S)
+                time.sleep(UNHEALTHY_S)
                 look()
                 self.rig.plug(host)
 

@@ -9,8 +9,8 @@ from meshswarm.answers import LOCKED, leader_of
 from meshswarm.calls.attempts import denied
 from meshswarm.errors import KeyRefused
 from meshswarm.formats.wording import count, size, utc_time
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Node, NodeState
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.service import RuntimeKind
 from meshswarm.reports.explain.standby import copies_in_lines
 from meshswarm.reports.overlay import Overlay
@@ -94,7 +94,7 @@ def check_client(facts: ClusterFacts, view: View) -> Iterator[Finding]:
 def check_engines(nodes: Sequence[Node], hosts: Mapping[str, HostReading]) -> Iterator[Finding]:
     """Judge whether the nodes that are up have the runtimes that their settings ask for."""
     up = [node for node in nodes if node.state is NodeState.READY and not node.is_witness]
-    well = [node for node in up if not node.suffers(AilmentKind.ENGINE)]  # others have a problem
+    well = [node for node in up if not node.suffers(ConditionKind.ENGINE)]  # others have a problem
     for node in tuple(well):
         answering = {runtime.value for runtime in node.description.runtimes}
         wanted = hosts[node.name].runtimes if node.name in hosts else ()

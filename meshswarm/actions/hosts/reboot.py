@@ -130,7 +130,7 @@ def unrest(health: Health, before: View, rebooted: NodeId | None = None) -> Iter
     for member in sorted(health.members.values(), key=lambda one: (one.id != rebooted, one.name)):
         node, is_new = view.nodes.get(member.id), member.id == rebooted
         trouble = health.trouble_of(member.id, before.nodes.get(member.id) if is_new else None)
-        if trouble or (node and (node.sickness or node.is_shutting_down)):
+        if trouble or (node and (node.why_unhealthy or node.is_shutting_down)):
             yield f"{member.name} does not work: {trouble or 'it is unhealthy, or shuts down'}"
     for row in (one for one in sorted_groups(view) if one.names):
         whole = sum(one.state is CopyState.WHOLE and not one.obstacle for one in row.standbys)

@@ -246,7 +246,7 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
     command: AcceptLoss | SeizeVolumeGroup
     if row.takeover is not None and row.is_lost:
         command = AcceptLoss(id=row.id, takeover=row.takeover.number)
-    elif row.primary in view.nodes and view.nodes[row.primary].sickness:
+    elif row.primary in view.nodes and view.nodes[row.primary].why_unhealthy:
         command = SeizeVolumeGroup(id=row.id, epoch=row.epoch)
     else:
         raise Conflict(

@@ -21,9 +21,9 @@ from meshswarm.control.services.restart import restart_of, stays_down
 from meshswarm.control.services.slot_steps import belongs_on, slots_wanted
 from meshswarm.control.services.slots import Slot, is_halted, slots_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import Node, NodeState
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.rollout import Rollout, RolloutReason
 from meshswarm.model.service import RestartPolicy, RuntimeKind, Service, TaskSpec
 from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
@@ -337,7 +337,9 @@ def _slots_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgress
 
 def _takes_tasks(node: Node, service: Service) -> bool:
     needs_engine = service.spec.task.runtime is RuntimeKind.DOCKER
-    return node.state is NodeState.READY and not (needs_engine and node.suffers(AilmentKind.ENGINE))
+    return node.state is NodeState.READY and not (
+        needs_engine and node.suffers(ConditionKind.ENGINE)
+    )
 
 
 def _absent(

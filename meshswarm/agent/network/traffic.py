@@ -34,9 +34,9 @@ from meshswarm.agent.task_record import TaskRecord
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.mesh.requests import Reply, Request
-from meshswarm.model.ailment import Symptoms
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import Wire
+from meshswarm.model.node_condition import Symptoms
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.network.attachment import attached
@@ -249,7 +249,9 @@ class Traffic:
         if assignment.volume_group:
             await self._await_hold(assignment)
         if assignment.task.addresses or assignment.spec.ports:
-            is_urgent = assignment.spec.stop_after_s and self._outlook and self._outlook.me.is_sick
+            is_urgent = (
+                assignment.spec.stop_after_s and self._outlook and self._outlook.me.is_unhealthy
+            )
             await wait_at_most(URGENT_S if is_urgent else None, self._drain(assignment.task))
 
     async def _drain(self, task: Task) -> None:

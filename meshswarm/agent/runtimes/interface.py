@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import ServiceId, TaskId
-from meshswarm.model.ailment import Ailment
+from meshswarm.model.node_condition import NodeCondition
 from meshswarm.model.pipe import PipeRequest, WindowSize
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import Reason
@@ -132,7 +132,7 @@ class Board:
         """Why the runtime does not answer, in words; empty while it does."""
         self.sees_tasks = False
         """Whether the runtime can watch and stop running tasks even while it does not answer."""
-        self.ailment: Ailment | None = None
+        self.condition: NodeCondition | None = None
         self.before_step: Callable[[TaskId], Awaitable[None]] | None = None
         """Is awaited before the container `Held.step_id` starts; may raise `RuntimeFailure`."""
         self.sharing_names: SharingNames = nullcontext

@@ -12,7 +12,7 @@ from meshswarm.control.ties.groups import specs_in
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
 from meshswarm.model.host_data import data_paths, is_path, path_of
-from meshswarm.model.node import SICK, UNHEALTHY
+from meshswarm.model.node import UNHEALTHY, UNHEALTHY_EVENT
 from meshswarm.model.standby import Standby, VolumeGroup
 from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
@@ -109,7 +109,10 @@ class Copies:
                 Column("NAME", "name", is_kept=True),
                 Column("VOLUMES", "volumes", is_kept=True),
                 Column("NODE", "node", is_kept=True),
-                Column("NODE STATE", lambda row: str(row["node_state"]).replace(SICK, UNHEALTHY)),
+                Column(
+                    "NODE STATE",
+                    lambda row: str(row["node_state"]).replace(UNHEALTHY_EVENT, UNHEALTHY),
+                ),
                 Column("SERVICE", _service_cell),
                 Column("SIZE", size_cell, is_kept=True),
                 Column("USE", "use"),
@@ -223,7 +226,13 @@ class Copies:
 
     def _state_of(self, node_id: NodeId) -> str:
         node = self._view.nodes.get(node_id)
-        return "removed" if node is None else SICK if node.sickness else node.state.value
+        return (
+            "removed"
+            if node is None
+            else UNHEALTHY_EVENT
+            if node.why_unhealthy
+            else node.state.value
+        )
 
     def _sorted(self, copies: Iterable[Copy]) -> list[Copy]:
         return sorted(copies, key=lambda one: (one.name, node_name(self._view, one.node_id)))

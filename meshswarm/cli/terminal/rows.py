@@ -230,7 +230,7 @@ def node_row(
         "state": node.state.value,
         "restarting": is_restarting(node),
         "shutting_down": node.is_shutting_down,
-        "sickness": node.sickness,
+        "sickness": node.why_unhealthy,
         "availability": node.availability.value,
         "runtimes": [runtime.value for runtime in node.description.runtimes],
         "leader": node.id == leader,

@@ -6,7 +6,7 @@ import logging
 
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
-from meshswarm.control.nodes.ailments import better_leaders
+from meshswarm.control.nodes.conditions import better_leaders
 from meshswarm.errors import MeshswarmError
 
 log = logging.getLogger("meshswarm.cluster")
@@ -15,7 +15,7 @@ LOOK_S = 1.0
 """The time between two checks of the leader."""
 
 
-async def leave_if_sick(driver: Driver, proposals: Proposals) -> None:
+async def leave_if_unhealthy(driver: Driver, proposals: Proposals) -> None:
     """Keep leadership on a manager that is well, until cancelled."""
     for attempt in itertools.count():
         await asyncio.sleep(LOOK_S)

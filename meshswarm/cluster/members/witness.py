@@ -18,9 +18,9 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Lane, Peer
-from meshswarm.model.ailment import Symptoms
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeState
+from meshswarm.model.node_condition import Symptoms
 from meshswarm.network.link_health import LinkHealth
 from meshswarm.raft.status import RaftStatus
 from meshswarm.store.view import Table, View
@@ -55,7 +55,7 @@ def successors(view: View, status: RaftStatus, has_room: Callable[[NodeId], bool
         if node is None or node.is_witness or peer.id not in status.conf.voters:
             continue
         if stays and answers and has_room(peer.id):
-            is_unwell = node.ailments or node.is_shutting_down or node.state is NodeState.UNSTABLE
+            is_unwell = node.conditions or node.is_shutting_down or node.state is NodeState.UNSTABLE
             ranks[peer.id] = (bool(is_unwell or node.restart_ms), -peer.match)
     return sorted(ranks, key=ranks.__getitem__)
 
@@ -99,7 +99,7 @@ def _witnesses(view: View) -> frozenset[NodeId]:
 class LinkWatch:
     """Finds the managers whose links lose packets, by the delays of their answers over the mesh.
 
-    Two servers alone cannot tell whose link is bad: see `control.nodes.ailments`.
+    Two servers alone cannot tell whose link is bad: see `control.nodes.conditions`.
     """
 
     def __init__(self, own: NodeId, membership: Membership, endpoint: Endpoint) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 
 from attrs import frozen
 
-from meshswarm.control.nodes.ailments import has_sound_place
+from meshswarm.control.nodes.conditions import has_sound_place
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import is_left_behind, missing
 from meshswarm.control.scheduling.filters import filters_by_load, holds, suits
@@ -67,9 +67,9 @@ def _is_drained(view: View, task: Task) -> bool:
 def is_evacuated(view: View, task: Task) -> bool:
     """Return whether the task's host shuts down or is unhealthy, and the task can leave it."""
     node = view.nodes.get(task.node_id) if task.node_id is not None else None
-    if node is None or not (node.is_shutting_down or node.is_sick) or not task.slot:
+    if node is None or not (node.is_shutting_down or node.is_unhealthy) or not task.slot:
         return False
-    if not (node.is_shutting_down or node.is_sick_for(view.spec_of(task).task.runtime)):
+    if not (node.is_shutting_down or node.is_unhealthy_for(view.spec_of(task).task.runtime)):
         return False
     service, slot = view.services.get(task.service_id), Slot(number=task.slot, tasks=(task,))
     return service is not None and not service.spec.mode.is_job and not obstacle(view, slot)
@@ -200,7 +200,9 @@ class _MoveLimits:
 def _has_no_better_node(state: PassState, task: Task) -> bool:
     """Return whether the task could leave its unhealthy node only for another such node."""
     node, spec = state.view.nodes[task.node_id or NodeId("")], state.view.spec_of(task).task
-    return node.is_sick_for(spec.runtime) and not has_sound_place(state, spec, task.service_name)
+    return node.is_unhealthy_for(spec.runtime) and not has_sound_place(
+        state, spec, task.service_name
+    )
 
 
 def obstacle(view: View, slot: Slot) -> str:
@@ -345,8 +347,8 @@ def _tell_alone(view: View, service: Service) -> list[str]:
 def _because(view: View, task: Task) -> str:
     """Return why the task leaves its node, as a clause."""
     if is_evacuated(view, task):
-        is_sick = view.nodes[task.node_id or NodeId("")].is_sick
-        return ", which is unhealthy" if is_sick else ", which shuts down"
+        is_unhealthy = view.nodes[task.node_id or NodeId("")].is_unhealthy
+        return ", which is unhealthy" if is_unhealthy else ", which shuts down"
     if not _is_drained(view, task) and meets_constraints(view, task) and is_left_behind(view, task):
         return f", which no longer runs {missing(view, task)}"
     if not _is_drained(view, task) and meets_constraints(view, task) and is_apart(view, task):

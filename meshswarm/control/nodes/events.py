@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from meshswarm.ids import NodeId, Term
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
-from meshswarm.model.node import SICK, WELL, Node, NodeState
+from meshswarm.model.node import UNHEALTHY_EVENT, WELL, Node, NodeState
 from meshswarm.store.commands import SetNodeState, Simple
 from meshswarm.store.topics.nodes import RecordNodeEvent
 from meshswarm.store.view import View
@@ -41,7 +41,9 @@ def _event(node: Node, state: NodeState) -> str:
     if state is NodeState.SUSPECT:
         return (SHUT_DOWN if node.is_shutting_down else RESTARTING) if node.restart_ms else ""
     names = (one.event for one in reversed(node.events))
-    last = next((name for name in names if name not in (DISK_LOW, DISK_OK, SICK, WELL)), "")
+    last = next(
+        (name for name in names if name not in (DISK_LOW, DISK_OK, UNHEALTHY_EVENT, WELL)), ""
+    )
     is_back = node.state is NodeState.DOWN or last in (RESTARTING, SHUT_DOWN)
     return state.value if state is not NodeState.READY or is_back else ""
 

@@ -13,8 +13,8 @@ from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.nodes.mass_outage import Silence, Storm, is_held, latest_return_ms, storm_of
 from meshswarm.control.pass_state import PassState
 from meshswarm.ids import NodeId
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Node, NodeRole, NodeState
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.store.commands import SetNodeState
 from meshswarm.store.lookups.standby_prospects import groups_keeping
 from meshswarm.store.lookups.volumes import names_on
@@ -117,7 +117,7 @@ def _verdict(
 def _restarts(silence: Silence) -> SetNodeState | None:
     """Return the state of a node that is restarting; None if its row says so already."""
     node, borne_s = silence.node, silence.borne_ms / 1_000
-    soon = "" if node.suffers(AilmentKind.STOPPING) else "back soon; "
+    soon = "" if node.suffers(ConditionKind.STOPPING) else "back soon; "
     message = f"{soon}its tasks are replaced after {borne_s:g} s of silence"
     if node.is_shutting_down:
         message = f"its host has shut down; it counts as down after {borne_s:g} s of silence"

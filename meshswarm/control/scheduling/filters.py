@@ -16,8 +16,8 @@ from meshswarm.control.scheduling.loads import Load, shunned_by
 from meshswarm.control.scheduling.low_disks import cannot_get_image
 from meshswarm.control.scheduling.port_clashes import taken_port
 from meshswarm.formats.wording import size
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import ARCHITECTURES, Availability, Node, NodeState
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.powers import forbidden_in, powers_of
 from meshswarm.model.resources import DeviceGrant, DeviceOffer, DeviceRequest
@@ -90,7 +90,7 @@ def offers_runtime(node: Node, spec: TaskSpec, load: Load, name: str) -> Refusal
         return None
     if node.is_witness:
         return Refusal(one="runs", many="run", rest="no tasks, as a witness")
-    if spec.runtime is RuntimeKind.DOCKER and node.suffers(AilmentKind.ENGINE):
+    if spec.runtime is RuntimeKind.DOCKER and node.suffers(ConditionKind.ENGINE):
         return Refusal(one="has", many="have", rest="no engine that answers")
     rest = f"not offer the {spec.runtime.value} runtime (see `agent.runtimes`)"
     return Refusal(one="does", many="do", rest=rest)

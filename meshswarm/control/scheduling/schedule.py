@@ -99,8 +99,8 @@ def place(state: PassState, service_id: ServiceId, drafts: Sequence[CreateTask])
             members = _place_group(state, group, failures) if group.home else group.members
             if members and (group.home is None or not group.home.is_firm):
                 group = evolve(group, members=members, home=None)
-                if sick := state.sick_for(group.spec):
-                    sound = evolve(group, locked=group.locked | sick)
+                if unhealthy := state.unhealthy_for(group.spec):
+                    sound = evolve(group, locked=group.locked | unhealthy)
                     group = evolve(group, members=_place_group(state, sound, failures))
                 members = _place_group(state, group, failures)
             is_contested = members and (state.nominated or claims_in(state.view).nodes)

@@ -52,7 +52,7 @@ def possible_copies(view: View, row: VolumeGroup) -> int:
 def is_open(node: Node) -> bool:
     """Return whether the node takes new work."""
     is_active = node.availability is Availability.ACTIVE and not node.is_shutting_down
-    return node.state is NodeState.READY and is_active and not node.is_sick_for_groups
+    return node.state is NodeState.READY and is_active and not node.is_unhealthy_for_groups
 
 
 def is_only_manager(view: View, node: Node) -> bool:

@@ -37,8 +37,8 @@ WORKED_MS = 120_000
 def cause_to_leave(view: View, row: VolumeGroup, now_ms: int) -> str:
     """Return what keeps the primary from serving the group, as a clause; "" if nothing does."""
     primary = view.nodes[row.primary]
-    if primary.is_sick_for_groups:
-        return primary.sickness
+    if primary.is_unhealthy_for_groups:
+        return primary.why_unhealthy
     if primary.state is NodeState.UNSTABLE:
         return "it went down again and again"
     if lack_on_primary(view, row):

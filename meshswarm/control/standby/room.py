@@ -119,7 +119,7 @@ def _must_fit_whole(view: View, row: VolumeGroup) -> bool:
     primary = view.nodes.get(row.primary)
     if primary is None or primary.state is not NodeState.READY:
         return False
-    if primary.is_sick_for_groups or primary.is_shutting_down:
+    if primary.is_unhealthy_for_groups or primary.is_shutting_down:
         return False
     # A move stops the volume group's other tasks, so the primary seems free until they start again.
     is_crowded = row.takeover is not None and row.takeover.cause == CROWDED

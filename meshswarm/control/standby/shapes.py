@@ -225,7 +225,7 @@ def _can_join(view: View, row: VolumeGroup, first: VolumeGroup, wanted: Wanted) 
     """
     primary = view.nodes[row.primary]
     is_low = primary.description.low_disk or primary.description.low_volume_pool
-    is_well = primary.availability is not Availability.DRAIN and not (primary.ailments or is_low)
+    is_well = primary.availability is not Availability.DRAIN and not (primary.conditions or is_low)
     is_busy = first.moves_to or is_switching(first) or is_being_restored(view, first)
     others = (node for node in view.nodes.values() if node.id != row.primary)
     loses_copy = row.standbys and any(map(can_run(list(wanted.members)), others))

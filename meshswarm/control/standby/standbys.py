@@ -13,8 +13,8 @@ from meshswarm.control.standby.shapes import holders_of
 from meshswarm.control.standby.wanted import company_of, leaders_in
 from meshswarm.ids import NodeId
 from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.standby import CopyState, Standby, TakeoverKind, VolumeGroup
 from meshswarm.store.lookups.standby import (
     addresses_in,
@@ -154,7 +154,7 @@ def may_have_to_take_over(view: View, row: VolumeGroup, node_id: NodeId) -> bool
 
 
 def _fails(primary: Node) -> bool:
-    return primary.state not in ANSWERING or primary.is_sick_for_groups
+    return primary.state not in ANSWERING or primary.is_unhealthy_for_groups
 
 
 def is_being_replaced(view: View, row: VolumeGroup, node_id: NodeId) -> bool:
@@ -165,7 +165,9 @@ def is_being_replaced(view: View, row: VolumeGroup, node_id: NodeId) -> bool:
     chosen, _ = _chosen(PassState(view, view.clock_ms), row, Counter())
     nodes = (view.nodes[one] for one in chosen - {node_id})
     staying = (node for node in nodes if node.availability is not Availability.DRAIN)
-    well = (x.id for x in staying if x.state is not NodeState.DOWN and not x.is_sick_for_groups)
+    well = (
+        x.id for x in staying if x.state is not NodeState.DOWN and not x.is_unhealthy_for_groups
+    )
     others = [row.standby(one) or Standby(node_id=one) for one in well]
     if row.obstacle or any(one.state is CopyState.WHOLE for one in others):
         return False
@@ -181,7 +183,9 @@ def _is_worth_keeping(view: View, row: VolumeGroup, standby: Standby) -> bool:
         return True
     node, last = view.nodes[standby.node_id], row.last_switch
     has_handed_over = last and (last.kind, last.source) == (TakeoverKind.PLANNED, node.id)
-    slows_commits = row.policy.streams and any(x.kind is AilmentKind.LINK for x in node.ailments)
+    slows_commits = row.policy.streams and any(
+        x.kind is ConditionKind.LINK for x in node.conditions
+    )
     return bool(has_handed_over) and node.state is not NodeState.DOWN and not slows_commits
 
 
@@ -189,7 +193,7 @@ def _needs_only_difference(view: View, row: VolumeGroup, standby: Standby) -> bo
     """Return whether the standby is the lost primary, which may catch up before a full copy."""
     last = None if row.policy.streams else row.last_switch
     was_lost = last is not None and (last.kind, last.source) == (TakeoverKind.LOST, standby.node_id)
-    return was_lost and not view.nodes[standby.node_id].is_sick_for_groups
+    return was_lost and not view.nodes[standby.node_id].is_unhealthy_for_groups
 
 
 def _lacks_room_everywhere(view: View, row: VolumeGroup) -> bool:
@@ -219,7 +223,7 @@ def _is_fit(state: PassState, row: VolumeGroup, node: Node) -> bool:
 def _counts_until_ms(row: VolumeGroup, standby: Standby, node: Node) -> int | None:
     """Return when another node gets a copy in place of this standby; None if it stays."""
     is_down, is_off = node.state is NodeState.DOWN, node.is_shutting_down and node.restart_ms > 0
-    if node.is_sick_for_groups or (is_down and is_off):
+    if node.is_unhealthy_for_groups or (is_down and is_off):
         return 0
     if is_down or is_off:
         patience_ms = SHORT_PATIENCE_MS if is_off or row.policy.streams else PATIENCE_MS

@@ -36,8 +36,8 @@ from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.text_codes import TOO_OLD
 from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
-from meshswarm.model.ailment import AilmentKind
-from meshswarm.model.node import SICK, Availability, Node
+from meshswarm.model.node import UNHEALTHY_EVENT, Availability, Node
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.standby import (
     CopyState,
     Offer,
@@ -67,7 +67,7 @@ from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, NoteSt
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 
-SICK_MS, LOSSY_MS = 15_000, 60_000
+UNHEALTHY_MS, LOSSY_MS = 15_000, 60_000
 """How long an unhealthy primary, and one on a lossy link, may take for its last snapshot, beyond
 the grace period. Then it is fenced."""
 
@@ -102,7 +102,7 @@ def groups_rest(state: PassState) -> bool:
         for row in view.volume_sets.values()
     )
     return not is_timed and all(
-        x.state in ANSWERING and not x.ailments for x in view.nodes.values()
+        x.state in ANSWERING and not x.conditions for x in view.nodes.values()
     )
 
 
@@ -116,7 +116,7 @@ def drive_takeovers(
         while (row := state.view.volume_sets[group_id]) is not before and not row.is_ended:
             before = row
             if row.takeover is not None and row.is_seized:
-                _take_from_sick(state, row, row.takeover)
+                _take_from_unhealthy(state, row, row.takeover)
             elif is_lost(state.view, row.primary):
                 _replace_primary(state, row, silent_ms.get(row.primary, 0), liveness, policy)
             elif row.takeover is None:
@@ -272,7 +272,7 @@ def _may_seize(view: View, row: VolumeGroup, now_ms: int) -> bool:
     It would not stop Docker Compose, which may use a volume group that has no service.
     """
     primary = view.nodes[row.primary]
-    is_ill = primary.is_sick_for_groups and not primary.suffers(AilmentKind.STOPPING)
+    is_ill = primary.is_unhealthy_for_groups and not primary.suffers(ConditionKind.STOPPING)
     nodes = (view.nodes[one.node_id] for one in takers_of(view, row) if _is_new(row, one, now_ms))
     has_heir = any(_takes_group(view, row, x) and not x.description.low_volume_pool for x in nodes)
     return is_ill and has_heir and not _is_unused(view, row)
@@ -287,15 +287,15 @@ def _is_new(row: VolumeGroup, standby: Standby, now_ms: int) -> bool:
 
 
 def _seize(state: PassState, row: VolumeGroup) -> None:
-    cause = state.view.nodes[row.primary].sickness
+    cause = state.view.nodes[row.primary].why_unhealthy
     state.do(BeginTakeover(id=row.id, kind=TakeoverKind.LOST, cause=cause))
 
 
-def _take_from_sick(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:
+def _take_from_unhealthy(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:
     """Switch once the primary has fenced its tasks. This never keeps them stopped for a person."""
     view, cancel = state.view, CancelTakeover(id=row.id, takeover=takeover.number)
     best, is_down = best_offer(view, row), is_lost(view, row.primary)
-    is_well = not is_down and not view.nodes[row.primary].ailments
+    is_well = not is_down and not view.nodes[row.primary].conditions
     is_too_old = best and not (is_bearable(view, row, best[1]) or _is_awaited(view, row))
     if (is_down and not takeover.is_stopped) or is_well:
         state.do(cancel)
@@ -326,11 +326,15 @@ def _plan(state: PassState, row: VolumeGroup) -> None:
     ):
         state.do(CancelTakeover(id=row.id, takeover=0, message=lack))
         return
-    sick_ms = max((one.at_ms for one in primary.events if one.event == SICK), default=0)
-    if primary.suffers(AilmentKind.STOPPING) and state.now_ms < sick_ms + TOGETHER_MS:
-        state.wake(sick_ms + TOGETHER_MS)
+    unhealthy_ms = max(
+        (one.at_ms for one in primary.events if one.event == UNHEALTHY_EVENT), default=0
+    )
+    if primary.suffers(ConditionKind.STOPPING) and state.now_ms < unhealthy_ms + TOGETHER_MS:
+        state.wake(unhealthy_ms + TOGETHER_MS)
         return
-    is_urgent = primary.is_shutting_down or (sick_ms > row.failed_ms and primary.is_sick_for_groups)
+    is_urgent = primary.is_shutting_down or (
+        unhealthy_ms > row.failed_ms and primary.is_unhealthy_for_groups
+    )
     if row.failure and not is_urgent and state.now_ms < (again_ms := _again_ms(view, row)):
         state.wake(again_ms)
         return
@@ -371,7 +375,7 @@ def _why_kept_off(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     """
     primary = view.nodes[row.primary]
     if not row.policy.streams and (
-        primary.is_shutting_down or primary.suffers(AilmentKind.STOPPING)
+        primary.is_shutting_down or primary.suffers(ConditionKind.STOPPING)
     ):
         return ""
     # no new copy can be made
@@ -384,7 +388,7 @@ def _why_kept_off(view: View, row: VolumeGroup, node_id: NodeId) -> str:
 def _stream_stays(state: PassState, row: VolumeGroup, cause: str) -> bool:
     """Return whether a move would now cost a streamed group its archive or synchronous copy."""
     primary = state.view.nodes[row.primary]
-    if primary.is_shutting_down or primary.suffers(AilmentKind.STOPPING):
+    if primary.is_shutting_down or primary.suffers(ConditionKind.STOPPING):
         return not users_of(state.view, row)  # without a server, no copy becomes synchronous again
     if not cause and state.now_ms < (until_ms := archived_by_ms(state.view, row)):
         state.wake(until_ms)
@@ -402,7 +406,7 @@ def _cannot_hand_over(view: View, row: VolumeGroup) -> bool:
     if gives_no_snapshot(primary, row):
         return True
     is_copied = row.is_ready and any(one.state is CopyState.WHOLE for one in row.standbys)
-    is_full = primary.suffers(AilmentKind.POOL) or primary.suffers(AilmentKind.DISK)
+    is_full = primary.suffers(ConditionKind.POOL) or primary.suffers(ConditionKind.DISK)
     return not is_copied and (is_full or not can_start_groups(view, row.primary))
 
 
@@ -419,7 +423,7 @@ def target_of(view: View, row: VolumeGroup) -> NodeId | None:
         return None
     # A copy that is behind may still catch up once the tasks have stopped.
     is_last_chance = primary.is_shutting_down or (
-        primary.suffers(AilmentKind.LINK) and not row.failure
+        primary.suffers(ConditionKind.LINK) and not row.failure
     )
     is_last_chance &= not row.policy.streams
     states = (CopyState.WHOLE, CopyState.BEHIND) if is_last_chance else (CopyState.WHOLE,)
@@ -430,7 +434,7 @@ def target_of(view: View, row: VolumeGroup) -> NodeId | None:
     able.sort(key=lambda one: bool(why_cannot_start(view, row, one)))
     if row.moves_to in able:
         return row.moves_to if _is_ready_to_follow(view, row, row.moves_to) else None
-    takes_any = row.moves_to is None or primary.is_sick_for_groups or primary.is_shutting_down
+    takes_any = row.moves_to is None or primary.is_unhealthy_for_groups or primary.is_shutting_down
     takes_any |= row.policy.streams and bool(lack_on_primary(view, row))  # no copy can catch up
     return able[0] if able and takes_any else None
 
@@ -452,11 +456,11 @@ def _seized_after_ms(view: View, row: VolumeGroup, takeover: Takeover, grace_ms:
         return grace_ms + STALL_MS
     if gives_no_snapshot(primary, row) and not takeover.snapshot:
         return 0
-    if primary.suffers(AilmentKind.LINK):
+    if primary.suffers(ConditionKind.LINK):
         return grace_ms + (STALL_MS if takeover.snapshot else LOSSY_MS)
     is_sending = bool(takeover.snapshot) and not target.obstacle
-    allowed_ms = grace_ms + (STALL_MS if is_sending else SICK_MS)
-    is_damaged = primary.suffers(AilmentKind.POOL) and not primary.description.low_volume_pool
+    allowed_ms = grace_ms + (STALL_MS if is_sending else UNHEALTHY_MS)
+    is_damaged = primary.suffers(ConditionKind.POOL) and not primary.description.low_volume_pool
     if (is_damaged or target.obstacle) and target.state is CopyState.BEHIND:
         old_at_ms = target.since_ms + round(1_000 * row.policy.max_loss_s / 4)
         return min(allowed_ms, old_at_ms - takeover.began_ms)
@@ -480,7 +484,7 @@ def _hand_over(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:
         _seize(state, row)
         return
     is_able = can_start_groups(view, target) and not view.nodes[target].suffers(
-        AilmentKind.STOPPING
+        ConditionKind.STOPPING
     )
     if is_late or not is_able:
         why = row.obstacle or (standby.obstacle if standby else "")

@@ -75,7 +75,7 @@ def first_node(state: PassState, group: Group, liked: Collection[NodeId]) -> Nod
         misfits = sum(1 for _ in fit(unit, node, occupancy.of(node.id), CAPACITY))
         tasks = state.load_of(node.id).tasks
         rejected_ms = rejected.get(node.id, -1)
-        return misfits, node.is_sick, rejected_ms, node.id not in liked, tasks, node.name
+        return misfits, node.is_unhealthy, rejected_ms, node.id not in liked, tasks, node.name
 
     best = min(ready, key=rank, default=None)
     return None if best is None else best.id

@@ -231,7 +231,7 @@ def _meeting_point(view: View, group: Group) -> NodeId | None:
 def _is_open(view: View, node_id: NodeId) -> bool:
     node = view.nodes[node_id]
     is_active = node.availability is Availability.ACTIVE and not node.is_shutting_down
-    return node.state is NodeState.READY and is_active and not node.is_sick
+    return node.state is NodeState.READY and is_active and not node.is_unhealthy
 
 
 def _running_on(view: View, name: str) -> set[NodeId]:

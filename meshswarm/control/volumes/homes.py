@@ -185,7 +185,7 @@ def _with_pool(view: View, specs: Sequence[ServiceSpec]) -> Home | None:
         return None
     able = list(filter(can_run(list(specs)), view.nodes.values()))
     vital = [one for one in able if len(able) == 2 and is_only_manager(view, one) and is_open(one)]
-    nodes = frozenset(node.id for node in [x for x in vital or able if not x.ailments] or able)
+    nodes = frozenset(node.id for node in [x for x in vital or able if not x.conditions] or able)
     return Home(places=(), nodes=nodes, is_firm=False, is_own=False) if nodes else None
 
 

@@ -83,8 +83,8 @@ def copies_in_lines(view: View, row: VolumeGroup, statuses: Statuses) -> list[st
 
 def _line(view: View, row: VolumeGroup, one: Standby, status: CopyStatus | None) -> str:
     more = "lag unknown"
-    if one.node_id in view.nodes and (sickness := view.nodes[one.node_id].sickness):
-        return f"{name_of(view, one.node_id)} unhealthy: {sickness}"
+    if one.node_id in view.nodes and (why_unhealthy := view.nodes[one.node_id].why_unhealthy):
+        return f"{name_of(view, one.node_id)} unhealthy: {why_unhealthy}"
     if one.state is CopyState.COPYING and _awaits_database(view, row):
         return f"{name_of(view, one.node_id)} waits until PostgreSQL runs"
     if status is None and is_lost(view, one.node_id):

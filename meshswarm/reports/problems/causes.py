@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from meshswarm.ids import NodeId, ServiceId
-from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume_backup import BackupSpec
@@ -82,7 +82,7 @@ class Causes:
 
     def _is_cut_off(self, name: str) -> bool:
         node = self._view.nodes[self._view.node_ids[name]]
-        return all(ailment.kind is AilmentKind.OVERLAY for ailment in node.ailments)
+        return all(condition.kind is ConditionKind.OVERLAY for condition in node.conditions)
 
     def _of_service(self, problem: Problem) -> Iterator[str | None]:
         view, code, name = self._view, problem.code, problem.subject

@@ -89,10 +89,12 @@ def _of_managers(view: View, now_ms: int, measures: Measures) -> Iterator[Proble
 
 def _recovered(view: View, found: Sequence[Problem]) -> Iterator[Problem]:
     """Yield the apps that have lost tasks with a node that is still down, and work again."""
-    ailing = {one.app for one in found if one.is_trouble and one.code.check in ("services", "data")}
+    troubled = {
+        one.app for one in found if one.is_trouble and one.code.check in ("services", "data")
+    }
     for node in (one for one in view.sorted_nodes() if one.state is NodeState.DOWN):
         lost = (one for one in view.tasks_on(node.id) if one.status.state is TaskState.LOST)
         lost = (one for one in lost if one.status.since_ms >= node.since_ms)  # in this outage
         hit = (one for one in lost if one.slot and one.service_id not in view.runs)
-        for app in sorted({one.stack or one.service_name for one in hit} - ailing - {ENTRY}):
+        for app in sorted({one.stack or one.service_name for one in hit} - troubled - {ENTRY}):
             yield Problem(Code.RECOVERED, app, f"{app} works again", node=node.name, app=app)

@@ -9,9 +9,9 @@ from meshswarm.control.nodes.mass_outage import MAX_NAMED, is_held
 from meshswarm.formats.text_codes import GONE
 from meshswarm.formats.wording import first_few, listed, size
 from meshswarm.model import disk_use
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.disk_use import DISK_LOW
-from meshswarm.model.node import SICK, Availability, Node, NodeRole, NodeState
+from meshswarm.model.node import UNHEALTHY_EVENT, Availability, Node, NodeRole, NodeState
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.oom_scores import REPORTED_S
 from meshswarm.model.service import RuntimeKind
 from meshswarm.network.endpoints import network_problems
@@ -24,13 +24,13 @@ from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.view import View
 
 _CURES = {
-    AilmentKind.ENGINE: "systemctl restart docker",
-    AilmentKind.DISK: "df -h; df -i",
-    AilmentKind.OVERLAY: "meshswarm help networks",
-    AilmentKind.LINK: "ip -s link",
-    AilmentKind.POOL: "meshswarm help sick-hosts",
-    AilmentKind.BROKEN_POOL: "dmesg | grep BTRFS; a reboot mounts the pool anew",
-    AilmentKind.STOPPING: "systemctl start meshswarm",
+    ConditionKind.ENGINE: "systemctl restart docker",
+    ConditionKind.DISK: "df -h; df -i",
+    ConditionKind.OVERLAY: "meshswarm help networks",
+    ConditionKind.LINK: "ip -s link",
+    ConditionKind.POOL: "meshswarm help sick-hosts",
+    ConditionKind.BROKEN_POOL: "dmesg | grep BTRFS; a reboot mounts the pool anew",
+    ConditionKind.STOPPING: "systemctl start meshswarm",
 }
 
 _FREEING = {
@@ -144,7 +144,7 @@ def _taken_over(view: View, node: Node) -> Iterator[str]:
 
 def cure_for(node: Node) -> str:
     """Return the command that helps on the host of an unhealthy node."""
-    return _CURES[node.ailments[0].kind]
+    return _CURES[node.conditions[0].kind]
 
 
 def _of_drain(view: View, node: Node) -> Iterator[Problem]:
@@ -155,21 +155,21 @@ def _of_drain(view: View, node: Node) -> Iterator[Problem]:
 
 
 def _of_health(node: Node) -> Iterator[Problem]:
-    if node.sickness and not node.restart_ms:
-        more = [] if node.is_sick_for_groups else ["no node is better off, so nothing moves"]
-        if node.suffers(AilmentKind.ENGINE) and RuntimeKind.PROCESS in node.description.runtimes:
+    if node.why_unhealthy and not node.restart_ms:
+        more = [] if node.is_unhealthy_for_groups else ["no node is better off, so nothing moves"]
+        if node.suffers(ConditionKind.ENGINE) and RuntimeKind.PROCESS in node.description.runtimes:
             more.append("plain processes run on; for only those, set `agent.runtimes`")
         yield Problem(
             Code.NODE_UNHEALTHY,
             node.name,
             f"node {node.name} is unhealthy",
-            node.sickness,
+            node.why_unhealthy,
             more=tuple(more),
-            since_ms=_last_ms(node, SICK),
+            since_ms=_last_ms(node, UNHEALTHY_EVENT),
             remedies=run(cure_for(node), node.name),
             node=node.name,
-            is_due=not _is_emptied(node) and not node.suffers(AilmentKind.STOPPING),
-            occurrence=SICK,
+            is_due=not _is_emptied(node) and not node.suffers(ConditionKind.STOPPING),
+            occurrence=UNHEALTHY_EVENT,
         )
 
 
@@ -197,9 +197,9 @@ def _disk_use(node: Node) -> Mapping[str, int]:
 
 def _use_of(node: Node) -> Mapping[str, int]:
     """Return what fills the disk or the pool, if that is low and makes the node unhealthy."""
-    if node.suffers(AilmentKind.POOL):
+    if node.suffers(ConditionKind.POOL):
         return node.description.pool_use
-    return _disk_use(node) if node.suffers(AilmentKind.DISK) else {}
+    return _disk_use(node) if node.suffers(ConditionKind.DISK) else {}
 
 
 def after_old_data[P: Problem](problem: P, node: Node) -> P:

@@ -15,8 +15,8 @@ from meshswarm.control.standby.wanted import Wanted, slots_to_carry, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.text_codes import DATA_GONE, WAY_BACK, in_words
 from meshswarm.formats.wording import listed, seconds, span
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Availability, NodeRole
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.service import Service
 from meshswarm.model.standby import (
     LEASE_S,
@@ -143,7 +143,7 @@ def _of_volume_group(view: View, row: VolumeGroup, now_ms: int) -> Iterator[Grou
     if row.takeover is not None:
         yield under_way(view, row, row.takeover)
     elif not is_lost(view, row.primary):
-        yield from _of_sick_primary(view, row)
+        yield from _of_unhealthy_primary(view, row)
         yield from _of_full_primary(view, row)
     if row.obstacle:
         said = f"{primary} cannot set up or copy {short_title(row)}"
@@ -250,10 +250,10 @@ def _is_away_since(view: View, switch: Switch) -> bool:
     return switch.source in view.nodes and view.nodes[switch.source].since_ms <= switch.at_ms
 
 
-def _of_sick_primary(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
+def _of_unhealthy_primary(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
     """Yield why the volume group has not left an unhealthy primary."""
     primary, volume = view.nodes[row.primary], row.main_volume
-    if not primary.is_sick_for_groups or primary.suffers(AilmentKind.STOPPING):
+    if not primary.is_unhealthy_for_groups or primary.suffers(ConditionKind.STOPPING):
         return
     why, remedies = "no node that could run it has a copy that is in sync", run(HELP)
     if crowded := without_room(view, row):
@@ -407,8 +407,8 @@ def _of_copy(view: View, row: VolumeGroup, one: Standby, now_ms: int) -> Iterato
     node, state = view.nodes[one.node_id], copy_state(view, row, one)
     found = partial(GroupFinding, subject=row.main_volume, node=node.name)
     copy, away = f"the copy of {short_title(row)} on {node.name}", Code.STANDBY_AWAY
-    if is_lost(view, node.id) or node.sickness:
-        state = "unhealthy" if node.sickness else "down"
+    if is_lost(view, node.id) or node.why_unhealthy:
+        state = "unhealthy" if node.why_unhealthy else "down"
         said = f"the standby of {losses.app_title(view, row)} on {node.name} is {state}"
         yield found(away, headline=said, since_ms=node.since_ms)
     elif one.obstacle or one.state is CopyState.BEHIND:
@@ -445,7 +445,7 @@ def _lost_primary(view: View, row: VolumeGroup, one: Standby) -> str:
 def _gets_new_copy(view: View, row: VolumeGroup) -> bool:
     copying = (x.node_id for x in row.standbys if x.state is CopyState.COPYING and not x.obstacle)
     nodes = (view.nodes[one] for one in copying if not is_lost(view, one))
-    return any(one.availability is Availability.ACTIVE and not one.sickness for one in nodes)
+    return any(one.availability is Availability.ACTIVE and not one.why_unhealthy for one in nodes)
 
 
 def _of_stream(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:

@@ -4,9 +4,9 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.ids import TaskId, Version
-from meshswarm.model.ailment import Ailment, Symptoms
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.node import MAX_EVENTS, REJOINED, SHUTTING_DOWN, Node, NodeEvent, NodeState
+from meshswarm.model.node_condition import NodeCondition, Symptoms
 from meshswarm.model.task import Reason, Task, TaskState, TaskStatus
 from meshswarm.store.commands import RegisterNode, ReportTasks
 from meshswarm.store.lookups.restored import inherited_labels
@@ -132,9 +132,11 @@ def announce_restart(transaction: Transaction, command: AnnounceRestart) -> Effe
 def report_symptoms(transaction: Transaction, command: ReportSymptoms) -> Effects:
     """Record a node's observations: one condition of each kind, and only nodes that exist."""
     node, said, known = _announcer(transaction, command), command.symptoms, transaction.view.nodes
-    ailments = {one.kind: Ailment(one.kind, one.message[:MAX_MESSAGE]) for one in said.ailments}
+    conditions = {
+        one.kind: NodeCondition(one.kind, one.message[:MAX_MESSAGE]) for one in said.conditions
+    }
     symptoms = Symptoms(
-        ailments=tuple(ailments.values()),
+        conditions=tuple(conditions.values()),
         unreached=tuple(sorted({one for one in said.unreached if one in known})),
         lossy=tuple(sorted({one for one in said.lossy if one in known})),
     )

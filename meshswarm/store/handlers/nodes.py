@@ -7,7 +7,15 @@ from attrs import evolve
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import Version
 from meshswarm.model.last_words import MAX_BYTES, MAX_LINES, LastWords
-from meshswarm.model.node import MAX_EVENTS, SICK, WELL, Node, NodeEvent, NodeRole, NodeState
+from meshswarm.model.node import (
+    MAX_EVENTS,
+    UNHEALTHY_EVENT,
+    WELL,
+    Node,
+    NodeEvent,
+    NodeRole,
+    NodeState,
+)
 from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.model.volume import MountKind
@@ -17,7 +25,7 @@ from meshswarm.store.lookups.last_words import next_to_go
 from meshswarm.store.lookups.standby_prospects import groups_keeping
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.last_words import KeepLastWords
-from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent, SetAilments
+from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent, SetConditions
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 
@@ -166,16 +174,18 @@ def record_event(transaction: Transaction, command: RecordNodeEvent) -> Effects:
     return ((node.name, command.event),)
 
 
-def set_ailments(transaction: Transaction, command: SetAilments) -> Effects:
+def set_conditions(transaction: Transaction, command: SetConditions) -> Effects:
     """Record the verdict, with an event if the node has other conditions than before."""
     before = transaction.view.nodes.get(command.node_id)
     if before is None:
         raise NotFound(f"there is no node {command.node_id!r}")
-    transaction.put_node(node := evolve(before, ailments=command.ailments))
-    if node.sickness == before.sickness:
+    transaction.put_node(node := evolve(before, conditions=command.conditions))
+    if node.why_unhealthy == before.why_unhealthy:
         return ()
     event = RecordNodeEvent(
-        node_id=node.id, event=SICK if node.ailments else WELL, message=node.sickness
+        node_id=node.id,
+        event=UNHEALTHY_EVENT if node.conditions else WELL,
+        message=node.why_unhealthy,
     )
     return record_event(transaction, event)
 

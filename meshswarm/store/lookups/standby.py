@@ -8,8 +8,8 @@ from meshswarm.errors import NotFound
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
 from meshswarm.model.addresses import node_address
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Node, NodeState
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.standby import GroupPeer, Offer, Switch, TakeoverKind, VolumeGroup, order_of
@@ -118,7 +118,7 @@ def can_start_groups(view: View, node_id: NodeId) -> bool:
     node = view.nodes.get(node_id)
     if node is None or node.state is NodeState.DOWN:
         return False
-    return not node.suffers(AilmentKind.ENGINE, AilmentKind.BROKEN_POOL)
+    return not node.suffers(ConditionKind.ENGINE, ConditionKind.BROKEN_POOL)
 
 
 def why_cannot_start(view: View, row: VolumeGroup, node_id: NodeId) -> str:
@@ -141,7 +141,7 @@ def is_candidate(view: View, row: VolumeGroup, node_id: NodeId) -> bool:
 
 def gives_no_snapshot(primary: Node, row: VolumeGroup) -> bool:
     """Return whether the primary is unable to take the last snapshot of a planned takeover."""
-    return row.is_gone or primary.suffers(AilmentKind.BROKEN_POOL)
+    return row.is_gone or primary.suffers(ConditionKind.BROKEN_POOL)
 
 
 def drain_by_ms(view: View, node: Node, service: str) -> int:

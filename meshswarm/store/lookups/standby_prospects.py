@@ -63,7 +63,7 @@ def prospect_of_data(view: View, row: VolumeGroup) -> Prospect:
         return Prospect("no node that is up keeps a copy", "meshswarm help standby", "see")
     if not active:
         return Prospect("its standby takes no tasks", f"meshswarm node activate {nodes[0].name}")
-    if all(view.nodes[one].is_sick_for_groups for one in active):
+    if all(view.nodes[one].is_unhealthy_for_groups for one in active):
         return Prospect(
             f"its standby on {_names(view, active)} is unhealthy", "meshswarm doctor", "see"
         )

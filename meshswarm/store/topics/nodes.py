@@ -2,8 +2,9 @@
 
 from attrs import frozen
 
+from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId
-from meshswarm.model.ailment import Ailment, Symptoms
+from meshswarm.model.node_condition import NodeCondition, Symptoms
 
 
 @frozen(kw_only=True)
@@ -61,14 +62,20 @@ class ReportSymptoms:
     symptoms: Symptoms
 
 
+@stored_as("SetAilments", conditions="ailments")
 @frozen(kw_only=True)
-class SetAilments:
-    """Record the leader's verdict on what ails a node."""
+class SetConditions:
+    """Record the leader's verdict on a node's conditions."""
 
     node_id: NodeId
-    ailments: tuple[Ailment, ...]
+    conditions: tuple[NodeCondition, ...]
 
 
 NodeCommand = (
-    AnnounceRestart | AnnounceShutdown | ForgetNode | RecordNodeEvent | ReportSymptoms | SetAilments
+    AnnounceRestart
+    | AnnounceShutdown
+    | ForgetNode
+    | RecordNodeEvent
+    | ReportSymptoms
+    | SetConditions
 )

@@ -13,7 +13,7 @@ from meshswarm.network.endpoints import Standing
 def outlook(standing, *held):
     tasks = {"task": SimpleNamespace(standing=standing)}
     routes = SimpleNamespace(index=7, tasks=tasks, volume_sets={"set"}, services={})
-    return SimpleNamespace(routes=routes, held=held, me=mock.Mock(is_sick=False))
+    return SimpleNamespace(routes=routes, held=held, me=mock.Mock(is_unhealthy=False))
 
 
 async def test_a_pass_may_take_longer_than_the_wait_for_the_other_nodes(monkeypatch, tmp_path):

@@ -1,4 +1,4 @@
-"""Managers whose disks are sick: they give leadership away, promise nothing, and come back."""
+"""Managers whose disks are unhealthy: they give leadership away, promise nothing, and come back."""
 
 import asyncio
 import re
@@ -17,10 +17,10 @@ from meshswarm.ids import NodeId
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
 from meshswarm.store.commands import Command, PutService
 from meshswarm.store.outcome import Outcome
+from tests.support.faulty_disks import FaultyDisk
 from tests.support.managers import FAST, Manager, Managers, managers, until
 from tests.support.patience import PATIENCE_S
 from tests.support.raft_script import Script
-from tests.support.sick_disks import SickDisk
 
 
 def _put(name: str) -> PutService:
@@ -45,9 +45,9 @@ async def _propose(manager: Manager, name: str) -> None:
     await manager.manager_node.proposals.propose(_put(name))
 
 
-def _sick(manager: Manager) -> SickDisk:
+def _faulty_disk(manager: Manager) -> FaultyDisk:
     assert manager.manager_node is not None
-    return SickDisk(manager.manager_node._journal)
+    return FaultyDisk(manager.manager_node._journal)
 
 
 async def _holds(manager: Manager, *names: str) -> bool:
@@ -68,7 +68,7 @@ async def test_a_leader_whose_disk_hangs_is_replaced_and_comes_back(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with _led(tmp_path) as (_, leader, others):
-        disk = _sick(leader)
+        disk = _faulty_disk(leader)
         disk.hang()
         await _propose(leader, "by the others' acknowledgements")
         await until(lambda: any("Leader" == other.role for other in others))
@@ -84,7 +84,7 @@ async def test_a_leader_whose_disk_hangs_is_replaced_and_comes_back(
 
 async def test_a_follower_whose_disk_hangs_holds_nobody_up(tmp_path: Path) -> None:
     async with _led(tmp_path) as (cluster, leader, others):
-        disk = _sick(others[0])
+        disk = _faulty_disk(others[0])
         disk.hang()
         await _propose(leader, "meanwhile")
         await until(lambda: _unfit_because(others[0]) is not None)
@@ -99,7 +99,7 @@ async def test_a_follower_whose_disk_hangs_holds_nobody_up(tmp_path: Path) -> No
 
 async def test_a_leader_whose_disk_is_full_steps_down_and_comes_back(tmp_path: Path) -> None:
     async with _led(tmp_path) as (_, leader, others):
-        disk = _sick(leader)
+        disk = _faulty_disk(leader)
         disk.fill()
         await _propose(leader, "did not fit here")
         await until(lambda: any("Leader" == other.role for other in others))
@@ -120,7 +120,7 @@ async def test_a_follower_whose_disk_is_full_acknowledges_nothing_and_grants_no_
         full, third = others
         assert leader.manager_node is not None
         assert full.manager_node is not None
-        disk = _sick(full)
+        disk = _faulty_disk(full)
         disk.fill()
         for number in range(3):
             await _propose(leader, f"s{number}")
@@ -144,7 +144,7 @@ async def test_all_disks_full_refuse_writes_and_recover_without_anyones_help(
     tmp_path: Path,
 ) -> None:
     async with _led(tmp_path, evolve(FAST, proposal_timeout_s=1.0)) as (cluster, leader, _):
-        disks = [_sick(member) for member in cluster.members]
+        disks = [_faulty_disk(member) for member in cluster.members]
         for disk in disks:
             disk.fill()
         with pytest.raises(Unavailable):
@@ -232,7 +232,7 @@ async def test_a_leader_that_cannot_write_tries_on_and_says_so_now_and_then(
 async def test_a_failed_sync_ends_the_node_and_is_never_tried_again(tmp_path: Path) -> None:
     async with _led(tmp_path) as (_, leader, others):
         victim = others[0]
-        disk = _sick(victim)
+        disk = _faulty_disk(victim)
         disk.break_()
         await _propose(leader, "after")
         await until(lambda: victim.manager_node is None)

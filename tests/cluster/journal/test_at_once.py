@@ -34,8 +34,8 @@ from tests.cluster.journal.journal_world import (
     snapshot,
     written,
 )
+from tests.support.faulty_disks import FaultyDisk
 from tests.support.managers import until
-from tests.support.sick_disks import SickDisk
 
 
 async def _begun(tmp_path: Path) -> Journal:
@@ -102,7 +102,7 @@ def _noting(order: list[str], call: str, real: Callable[..., object]) -> Callabl
 
 async def test_nobody_is_told_of_a_write_that_failed(tmp_path: Path) -> None:
     journal = await _begun(tmp_path)
-    disk = SickDisk(journal)
+    disk = FaultyDisk(journal)
     quick(journal)
     reported = list[str]()
     done = partial(reported.append, "done")
@@ -141,7 +141,7 @@ async def test_what_is_large_or_slow_is_left_to_the_writer(tmp_path: Path) -> No
 
 async def test_for_room_on_a_full_disk_only_the_writer_waits(tmp_path: Path) -> None:
     journal = await _begun(tmp_path)
-    disk = SickDisk(journal)
+    disk = FaultyDisk(journal)
     quick(journal)
     disk.fill()
     large = JournalWrite(token=3, entries=entries(3, 3, size=AT_ONCE_BYTES - 200))
@@ -196,7 +196,7 @@ def _marked(directory: Path) -> int:
 
 async def test_after_a_failed_sync_nothing_is_written_at_once_either(tmp_path: Path) -> None:
     journal = await _begun(tmp_path)
-    disk = SickDisk(journal)
+    disk = FaultyDisk(journal)
     quick(journal)
     disk.break_()
     with pytest.raises(Corrupt, match=r"the disk refused the journal: .* Input/output error"):

@@ -25,19 +25,19 @@ from tests.cluster.journal.journal_world import (
     snapshot,
     written,
 )
+from tests.support.faulty_disks import FaultyDisk
 from tests.support.managers import until
 from tests.support.patience import PATIENCE_S
-from tests.support.sick_disks import SickDisk
 
 BIG = 20_000
 """Bytes of an entry that the event loop does not write itself."""
 
 
-async def _begun(tmp_path: Path) -> tuple[Journal, SickDisk]:
+async def _begun(tmp_path: Path) -> tuple[Journal, FaultyDisk]:
     journal, _ = open_journal(tmp_path)
     first = JournalWrite(token=1, entries=entries(1, 2), hard_state=hard_state(1, 2))
     await written(journal, first)
-    return journal, SickDisk(journal)
+    return journal, FaultyDisk(journal)
 
 
 def _submit(journal: Journal, number: int, acknowledged: list[int]) -> None:

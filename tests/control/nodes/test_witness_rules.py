@@ -5,14 +5,14 @@ from attrs import evolve
 
 from meshswarm.answers import Answer
 from meshswarm.cli.cluster.summary import summary
-from meshswarm.control.nodes.ailments import ailments_of, better_leaders
+from meshswarm.control.nodes.conditions import better_leaders, conditions_of
 from meshswarm.control.nodes.events import LEADER
-from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.node import NodeEvent, NodeRole, NodeState
+from meshswarm.model.node_condition import ConditionKind, NodeCondition, Symptoms
 from meshswarm.model.service import Mode
 from meshswarm.reports.problems.managers import HAND_OVER_MS, of_witness
 from tests.actions.hosts.test_whole_clusters import Cluster
-from tests.control.nodes.test_ailments import loses, wired
+from tests.control.nodes.test_conditions import loses, wired
 from tests.forecast.test_verdicts import judged, with_db
 from tests.support.builders import node, service_spec, view
 from tests.support.standby_world import A, B, StandbyWorld
@@ -24,7 +24,7 @@ WITNESS = evolve(PLAIN, description=evolve(PLAIN.description, runtimes=(), is_wi
 
 def verdicts_of(first, second, of_witness):
     servers = wired(first, second, Symptoms())[:2]
-    found = ailments_of([*servers, evolve(WITNESS, symptoms=of_witness)])
+    found = conditions_of([*servers, evolve(WITNESS, symptoms=of_witness)])
     return ["".join("shared" if x.is_shared else x.kind.value for x in some) for some in found]
 
 
@@ -34,8 +34,8 @@ def test_the_witness_tells_which_of_two_servers_has_the_lossy_link():
     assert ["", "", ""] == verdicts_of(loses(), loses(), loses(A, B))
 
 
-def test_an_ailment_of_both_servers_is_shared_although_the_witness_is_well():
-    full = Symptoms(ailments=(Ailment(AilmentKind.DISK, "its disk is full"),))
+def test_a_condition_of_both_servers_is_shared_although_the_witness_is_well():
+    full = Symptoms(conditions=(NodeCondition(ConditionKind.DISK, "its disk is full"),))
     assert ["shared", "shared", ""] == verdicts_of(full, full, Symptoms())
 
 

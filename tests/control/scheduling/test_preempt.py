@@ -76,8 +76,8 @@ def test_a_budget_bounds_how_many_make_way() -> None:
     small = low(replicas=4, max_unavailable=1)
     tasks = [*on(N1, small, 1, 2), *on(N2, small, 3, 4)]
     assert len(stopped(pass_on([N1, N2], [small, high(replicas=3)], tasks))) == 1
-    sick = [*on(N1, small, 1, 2), *on(N2, small, 3), task(small, 4, N2, TaskState.STARTING)]
-    assert stopped(pass_on([N1, N2], [small, high()], sick)) == [], "one is missing already"
+    unhealthy = [*on(N1, small, 1, 2), *on(N2, small, 3), task(small, 4, N2, TaskState.STARTING)]
+    assert stopped(pass_on([N1, N2], [small, high()], unhealthy)) == [], "one is missing already"
 
 
 @pytest.mark.parametrize(

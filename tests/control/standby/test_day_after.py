@@ -9,8 +9,8 @@ from meshswarm.actions.standby.takeovers import _no_way_back
 from meshswarm.api.dashboard.models.outage import way_buttons
 from meshswarm.cli.cluster import summary as status
 from meshswarm.control.standby.prospects import prospect_of
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.disk_use import LIVE_DATA, OLD_DATA
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.reports.explain.outages import outage_of
 from meshswarm.reports.explain.standby_losses import losses_in_words, switched
 from meshswarm.reports.explain.ways_out import ways_out
@@ -20,8 +20,13 @@ from meshswarm.reports.problems.standby import findings
 from meshswarm.store.group_assignments import group_assignments_of
 from meshswarm.store.topics.standby import ReportLastWrite, ReportServer
 from tests.control.standby.test_findings import describe
-from tests.control.standby.test_sick_owners import COPIED_MS, after_a_power_cut, crash, summary
 from tests.control.standby.test_streams import STREAMS, naming
+from tests.control.standby.test_unhealthy_primaries import (
+    COPIED_MS,
+    after_a_power_cut,
+    crash,
+    summary,
+)
 from tests.features.backup.test_decisions import World
 from tests.support.standby_world import A, B, C, StandbyWorld, stateful
 
@@ -111,7 +116,7 @@ def test_removing_the_old_data_that_fills_a_pool_comes_before_a_failback():
     world = just_taken_over()
     come_back(world)
     crash(world, 2)
-    world.sicken(B, AilmentKind.POOL)
+    world.make_unhealthy(B, ConditionKind.POOL)
     describe(world, B, pool_use={OLD_DATA: 1 << 30, LIVE_DATA: 900 << 20})
     found = problem(world, Code.FAILBACK_OFFERED)
     assert ["meshswarm backup ls", BACK] == [one.command for one in found.remedies]

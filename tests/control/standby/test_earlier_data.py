@@ -5,7 +5,7 @@ from attrs import evolve
 
 from meshswarm.cli.cluster import summary as status
 from meshswarm.control.standby.prospects import prospect_of
-from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.standby import CopyState
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.reports.explain.outages import outage_of
@@ -97,7 +97,7 @@ def test_the_data_with_which_an_epoch_began_waits_for_consent(begin, event):
 
 def test_an_unhealthy_primary_keeps_its_group_rather_than_go_back():
     world, primary, standby = after_a_move()
-    world.sicken(primary, AilmentKind.BROKEN_POOL)
+    world.make_unhealthy(primary, ConditionKind.BROKEN_POOL)
     assert world.row.is_seized
     world.do(ReportFenced(id=world.row.id, node_id=primary.id, takeover=world.row.takeovers))
     offer_the_base(world, standby)

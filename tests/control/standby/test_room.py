@@ -10,10 +10,10 @@ from meshswarm.actions.standby.takeovers import _check_move, plan_takeover
 from meshswarm.cli.cluster.summary import summary
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Conflict
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.network import Port
 from meshswarm.model.node import Availability
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import Comparison, Constraint, RuntimeKind
@@ -117,7 +117,7 @@ def test_tasks_that_would_make_way_do_not_count():
     assert {"db.1": "b"} == world.running()
 
 
-@pytest.mark.parametrize("command", [DRAIN, symptoms_report(A, AilmentKind.LINK)])
+@pytest.mark.parametrize("command", [DRAIN, symptoms_report(A, ConditionKind.LINK)])
 def test_tasks_are_not_stopped_for_a_standby_without_room(command):
     world = _crowded(B, C)
     world.do(command)

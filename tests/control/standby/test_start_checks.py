@@ -4,9 +4,9 @@ import pytest
 from attrs import evolve
 
 from meshswarm.formats.text_codes import DATA_GONE
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.node import Availability
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.task import Reason, TaskState, TaskStatus
 from meshswarm.reports.problems.standby import findings
@@ -141,7 +141,7 @@ def test_a_volume_group_that_was_saved_from_a_shutdown_moves_on_at_its_first_fai
 def test_the_last_copy_takes_over_from_a_primary_whose_data_is_gone():
     world = without_heir()
     world.do(primary_report(world.row, obstacle=f"{DATA_GONE} data"))
-    world.sicken(A, AilmentKind.POOL)
+    world.make_unhealthy(A, ConditionKind.POOL)
     world.do(ReportFenced(id=world.row.id, node_id=A.id, takeover=world.row.takeovers))
     world.offer(B)
     assert B.id == world.row.primary

@@ -9,11 +9,11 @@ from meshswarm.cluster.members.member_changes import gone
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.formats.text_codes import DATA_GONE
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.backup import PLAN, BackupPlan
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import Availability, NodeRole
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.standby import Archive, CopyState, StandbyPolicy
 from meshswarm.model.task import TaskState
 from meshswarm.raft.types import ConfState
@@ -184,9 +184,13 @@ def test_after_down_the_copy_is_synchronous_only_while_the_primary_is_heard(worl
     assert (None, CopyState.WHOLE) == (world.row.takeover, world.row.standby(B.id).state)
 
 
-@pytest.mark.parametrize(("kind", "kept"), [(AilmentKind.ENGINE, "ac"), (AilmentKind.LINK, "c")])
-def test_a_sick_primary_keeps_its_data_unless_commits_would_wait_for_its_link(world, kind, kept):
-    world.sicken(A, kind)
+@pytest.mark.parametrize(
+    ("kind", "kept"), [(ConditionKind.ENGINE, "ac"), (ConditionKind.LINK, "c")]
+)
+def test_an_unhealthy_primary_keeps_its_data_unless_commits_would_wait_for_its_link(
+    world, kind, kept
+):
+    world.make_unhealthy(A, kind)
     world.wait(2_000)
     world.take_last_snapshot()
     world.offer(B)
@@ -289,14 +293,14 @@ def test_the_only_standby_does_not_leave_while_the_primary_falls_silent(world, i
     assert not leavers(world, world.now_ms, B, is_expelled=is_expelled)
 
 
-@pytest.mark.parametrize("kind", [AilmentKind.ENGINE, AilmentKind.BROKEN_POOL, None])
+@pytest.mark.parametrize("kind", [ConditionKind.ENGINE, ConditionKind.BROKEN_POOL, None])
 def test_an_expelled_standby_stays_for_its_takeover(world, kind):
     world.slow = {C.id}
     if kind is None:
         world.propose(UpdateNode(node_id=A.id, availability=Availability.DRAIN))
         world.work()
     else:
-        world.sicken(A, kind)
+        world.make_unhealthy(A, kind)
     assert world.row.takeover
     assert not leavers(world, world.now_ms, B, is_expelled=True)
 
@@ -309,12 +313,12 @@ def test_the_last_copy_of_data_that_is_gone_keeps_its_node_in_the_cluster(world)
 
 @pytest.mark.parametrize(
     ("kind", "moves"),
-    [(AilmentKind.ENGINE, True), (AilmentKind.BROKEN_POOL, True), (AilmentKind.LINK, False)],
+    [(ConditionKind.ENGINE, True), (ConditionKind.BROKEN_POOL, True), (ConditionKind.LINK, False)],
 )
 def test_a_drained_standby_takes_over_only_from_a_primary_that_cannot_serve(world, kind, moves):
     world.slow = {C.id}
     world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN, drain_s=1))
-    world.sicken(A, kind)
+    world.make_unhealthy(A, kind)
     world.wait(2_000)
     if world.row.is_seized:
         world.do(ReportFenced(id=world.row.id, node_id=A.id, takeover=1))

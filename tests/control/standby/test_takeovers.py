@@ -6,8 +6,8 @@ from meshswarm.cluster.members.recovery import leaving_out
 from meshswarm.control.nodes.kept_tasks import awaited_tasks
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.takeovers import OFFERS_MS, PAUSE_MS, STALL_MS, patience_ms
-from meshswarm.model.ailment import AilmentKind
 from meshswarm.model.node import Availability
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.standby import LEASE_S, TakeoverKind
 from meshswarm.store.commands import Command, RegisterNode, UpdateNode
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
@@ -185,7 +185,7 @@ def test_a_volume_group_leaves_its_node_with_the_last_snapshot(command: Command)
     assert [] == awaited_tasks(world.view, A.id)
 
 
-@pytest.mark.parametrize("command", [DRAIN, symptoms_report(A, AilmentKind.ENGINE)])
+@pytest.mark.parametrize("command", [DRAIN, symptoms_report(A, ConditionKind.ENGINE)])
 def test_the_former_primary_keeps_its_data_until_another_copy_is_whole(command: Command) -> None:
     world = StandbyWorld.with_db()
     world.slow = {C.id}

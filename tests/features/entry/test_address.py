@@ -234,8 +234,8 @@ def test_the_holder_stays_until_it_cannot_serve() -> None:
     view = held_by(N2)
     for same in (view, in_state(view, N2, NodeState.SUSPECT)):
         assert view.http_entries[ENTRY].move == move_in(same)
-    sick = reporting(view, N2, obstacle="its engine does not answer")
-    for unfit in (sick, drained(view, N2), in_state(view, N2, NodeState.DOWN)):
+    unhealthy = reporting(view, N2, obstacle="its engine does not answer")
+    for unfit in (unhealthy, drained(view, N2), in_state(view, N2, NodeState.DOWN)):
         assert AddressMove(target=N1, holder=N2) == move_in(unfit)
 
 

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.docker
 host = test_btrfs_pool.host
 
 
-async def test_a_pool_that_takes_writes_but_cannot_read_them_is_sick(host):
+async def test_a_pool_that_takes_writes_but_cannot_read_them_is_unhealthy(host):
     pool, marker = await host.primary(), secrets.token_bytes(MIB)
     (host.data(pool) / "table").write_bytes(marker)
     await pool.snapshot(GROUP, "1.1")
@@ -40,7 +40,7 @@ async def test_a_pool_that_takes_writes_but_cannot_read_them_is_sick(host):
         with pytest.raises(MeshswarmError, match="Input/output error"):
             async with pool.sending(GROUP, "1.1", None) as pieces:
                 _ = [one async for one in pieces]
-        seen.append(pool.health.ailment())
+        seen.append(pool.health.condition())
 
     assert [None, UNREADABLE] == seen
 

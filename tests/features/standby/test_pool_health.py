@@ -1,4 +1,4 @@
-"""A pool is sick if it stays full, hangs, or takes no writes."""
+"""A pool is unhealthy if it stays full, hangs, or takes no writes."""
 
 import errno
 
@@ -15,24 +15,24 @@ from meshswarm.features.standby.agent.btrfs.pool_health import (
 GIB = 1 << 30
 
 
-def test_only_a_lasting_lack_of_room_and_a_long_call_are_ailments():
+def test_only_a_lasting_lack_of_room_and_a_long_call_are_conditions():
     now, seen = [0], []
     health = PoolHealth(lambda: now[0])
     for now[0], free_bytes in ((0, 0), (2, GIB), (3, 0), (5, 0), (6, 0), (7, GIB)):
         health.note(free_bytes, GIB, is_read_only=False)
-        seen.append(health.ailment())
+        seen.append(health.condition())
     with health.calling():
         now[0] += 20
-        seen.append(health.ailment())
+        seen.append(health.condition())
     health.note(GIB, GIB, is_read_only=True)
 
-    assert [None] * 4 + [FULL, None, HANGING, BROKEN] == [*seen, health.ailment()]
+    assert [None] * 4 + [FULL, None, HANGING, BROKEN] == [*seen, health.condition()]
 
 
 @pytest.mark.parametrize(("code", "expected"), [(errno.EIO, LOSING), (errno.ENOSPC, None)])
-def test_one_failed_write_is_a_lasting_ailment(code, expected):
+def test_one_failed_write_is_a_lasting_condition(code, expected):
     health = PoolHealth()
     with pytest.raises(OSError, match="sync"), health.syncing():
         raise OSError(code, "sync")
     health.note(GIB, GIB, is_read_only=False)
-    assert expected == health.ailment()
+    assert expected == health.condition()

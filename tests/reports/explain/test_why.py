@@ -114,10 +114,10 @@ def test_a_slot_that_is_given_up_says_so() -> None:
 
 
 def test_an_unhealthy_task_and_a_waiting_one_say_so() -> None:
-    sick = task(WEB, 1, N1, health=Health.STARTING)
+    unhealthy = task(WEB, 1, N1, health=Health.STARTING)
     old = task(WEB, 2, N1, id="old", desired=DesiredState.SHUTDOWN, created_at_ms=1)
     new = task(WEB, 2, N1, TaskState.READY, id="new", desired=DesiredState.READY)
-    report = why(view([N1], [WEB], [sick, old, new]), WEB, NOW_MS)
+    report = why(view([N1], [WEB], [unhealthy, old, new]), WEB, NOW_MS)
     assert [slot.message for slot in report.slots] == [
         "its health is starting",
         "waits until web.2.old has stopped",

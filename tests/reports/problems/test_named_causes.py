@@ -4,8 +4,8 @@ import pytest
 from attrs import evolve
 
 from meshswarm.features.alerts.decide.conditions import troubles
-from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.entry import ENTRY
+from meshswarm.model.node_condition import ConditionKind, NodeCondition
 from meshswarm.model.resources import Resources
 from meshswarm.model.standby import PoolFacts
 from meshswarm.model.task import TaskState
@@ -45,9 +45,9 @@ def test_each_reported_kill_is_an_event():
         assert [NOW_MS] == [one.at_ms for one in events if one.event == "process killed"]
 
 
-def described(*ailments, **facts):
+def described(*conditions, **facts):
     n1 = node("n1")
-    return view([evolve(n1, ailments=ailments, description=evolve(n1.description, **facts))])
+    return view([evolve(n1, conditions=conditions, description=evolve(n1.description, **facts))])
 
 
 @pytest.mark.parametrize(
@@ -72,7 +72,7 @@ def test_a_low_disk_names_what_fills_it(use, words, command):
 @pytest.mark.parametrize("code", [Code.POOL_LOW, Code.NODE_UNHEALTHY])
 def test_old_data_in_a_full_pool_goes_before_larger_live_data(code):
     cluster = described(
-        Ailment(AilmentKind.POOL, "its volume pool is full"),
+        NodeCondition(ConditionKind.POOL, "its volume pool is full"),
         volume_pool=PoolFacts(low_space="it is low"),
         pool_use={"live data": 2 * GIB, "retained old data": GIB},
     )
@@ -82,7 +82,7 @@ def test_old_data_in_a_full_pool_goes_before_larger_live_data(code):
 
 
 def test_a_node_without_its_engine_says_that_plain_processes_run():
-    cluster = described(Ailment(AilmentKind.ENGINE, "its engine does not answer", True))
+    cluster = described(NodeCondition(ConditionKind.ENGINE, "its engine does not answer", True))
     assert "plain processes" in found(cluster, Code.NODE_UNHEALTHY)[0].text
 
 

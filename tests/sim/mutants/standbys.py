@@ -110,7 +110,7 @@ def believes_the_disk(patch: pytest.MonkeyPatch) -> None:
 
 
 def renews_while_seized(patch: pytest.MonkeyPatch) -> None:
-    """A sick primary reports its tasks as fenced, but the leader's word still renews their
+    """An unhealthy primary reports its tasks as fenced, but the leader's word still renews their
     leases."""
     patch.setattr(GroupKeeper, "is_given_up", lambda keeper, group_id: False)
 

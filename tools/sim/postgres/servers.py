@@ -13,7 +13,7 @@ from meshswarm.features.standby.agent.streams.servers import copy_name
 from meshswarm.features.standby.synchrony import Link, Sight, Waiting, link_name
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.ids import NodeId, ServiceId, TaskId
-from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.postgres import Mark, Server, Source
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.standby import VolumeGroup
@@ -105,9 +105,9 @@ class SimServers(SimPool):
         return SimFollower(self, group_id)
 
     async def use_engine(self) -> None:
-        """Take some time, and fail if the engine is sick."""
+        """Take some time, and fail if the engine is unhealthy."""
         await self.loop.sleep(self.rng.randrange(20))
-        if AilmentKind.ENGINE in self.own.host.ailments:
+        if ConditionKind.ENGINE in self.own.host.conditions:
             raise Unavailable("the engine does not answer")
 
     async def begin(self, group_id: str, epoch: int, base: str | None) -> None:

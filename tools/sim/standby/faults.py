@@ -13,7 +13,7 @@ from meshswarm.control.nodes.kept_tasks import awaited_tasks
 from meshswarm.errors import MeshswarmError
 from meshswarm.forecast.clock import Coro, EventLoop
 from meshswarm.ids import NodeId
-from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.store.lookups.standby import sorted_groups
 from tools.sim.network import Weather
 from tools.sim.standby.hosts import StandbyHost
@@ -61,7 +61,7 @@ class StandbyFaults:
     def _deadly(self) -> list[Fault]:
         deadly: list[Fault] = [self.power, self.power, self.power, self.kill, self.freeze]
         deadly += [self.stop, self.isolate, self.one_way, self.block_mesh]
-        return deadly + [self.ailment] * 4
+        return deadly + [self.condition] * 4
 
     async def _harshly(self) -> None:
         rng, deadly = self._rng, self._deadly()
@@ -195,19 +195,19 @@ class StandbyFaults:
             storage.is_slow = storage.is_failing = False
             self._describe(host, "")
 
-    async def ailment(self, host: StandbyHost, lasts_ms: int) -> None:
-        """Make the host sick, while its node runs and is heard."""
-        kinds = (AilmentKind.ENGINE, AilmentKind.BROKEN_POOL) * 2 + (AilmentKind.DISK,)
+    async def condition(self, host: StandbyHost, lasts_ms: int) -> None:
+        """Make the host unhealthy, while its node runs and is heard."""
+        kinds = (ConditionKind.ENGINE, ConditionKind.BROKEN_POOL) * 2 + (ConditionKind.DISK,)
         kind = self._rng.choice(kinds)
-        host.ailments.add(kind)
+        host.conditions.add(kind)
         host.sees_tasks = self._rng.random() < 0.5
-        host.storage.is_broken = AilmentKind.BROKEN_POOL in host.ailments
+        host.storage.is_broken = ConditionKind.BROKEN_POOL in host.conditions
         if self._rng.random() < 0.3:  # both at once
-            host.ailments.add(AilmentKind.ENGINE)
+            host.conditions.add(ConditionKind.ENGINE)
         try:
             await self._loop.sleep(2 * lasts_ms)
         finally:
-            host.ailments.clear()
+            host.conditions.clear()
             host.storage.is_broken = False
 
     def _describe(self, host: StandbyHost, low_space: str) -> None:

@@ -12,8 +12,8 @@ from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import Host
 from meshswarm.forecast.ideal_agent import SimRuntime
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.node import NodeDescription
+from meshswarm.model.node_condition import ConditionKind, NodeCondition
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
 from tools.sim.network import Network
@@ -33,10 +33,10 @@ class StandbyHost(Host):
     leases: dict[TaskId, Leased] = Factory(dict)
     """The deadlines that its fence has."""
     fence_fails_until_ms: int = 0
-    ailments: set[AilmentKind] = Factory(set)
+    conditions: set[ConditionKind] = Factory(set)
     """What its node finds wrong with it."""
     sees_tasks: bool = True
-    """Whether its node can stop tasks while the engine is sick."""
+    """Whether its node can stop tasks while the engine is unhealthy."""
     deputy: EventLoop | None = None
     _booted_ms: int = 0
 
@@ -53,9 +53,9 @@ class StandbyHost(Host):
         """Return the volumes that a task of this host mounts."""
         return [str(mount.source) for mount in self.specs[task_id].mounts]
 
-    def ailment(self, kind: AilmentKind) -> Ailment | None:
-        """Return the ailment of this kind, if the host has it."""
-        return Ailment(kind, f"its {kind.value} is sick") if kind in self.ailments else None
+    def condition(self, kind: ConditionKind) -> NodeCondition | None:
+        """Return the condition of this kind, if the host has it."""
+        return NodeCondition(kind, f"its {kind.value} is sick") if kind in self.conditions else None
 
     def dismiss_deputy(self) -> None:
         """End the process that stands in for its stopped node."""
@@ -95,24 +95,24 @@ class StandbyHost(Host):
             path.unlink()
 
 
-class SickRuntime(SimRuntime):
-    """An engine that starts nothing while it is sick, and may not be able to stop anything."""
+class UnhealthyRuntime(SimRuntime):
+    """An engine that starts nothing while it is unhealthy, and may not be able to stop anything."""
 
     _host: StandbyHost
 
-    def _refuse_if_sick(self) -> None:
-        if AilmentKind.ENGINE in self._host.ailments:
+    def _refuse_if_unhealthy(self) -> None:
+        if ConditionKind.ENGINE in self._host.conditions:
             raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, "the engine does not answer")
 
     async def start(self, task_id: TaskId) -> Held:
         """Start the task's container."""
-        self._refuse_if_sick()
+        self._refuse_if_unhealthy()
         return await super().start(task_id)
 
     async def stop(self, task_id: TaskId, *, kill: bool) -> None:
         """Stop the task."""
         if not self._host.sees_tasks:
-            self._refuse_if_sick()
+            self._refuse_if_unhealthy()
         await super().stop(task_id, kill=kill)
 
 

@@ -89,7 +89,7 @@ class StandbyUser:
         for row in rows:
             if row.takeover and row.is_lost and rng.random() < 0.7:
                 return commands.AcceptLoss(id=row.id, takeover=row.takeover.number)
-            if view.nodes[row.primary].sickness and rng.random() < 0.5:
+            if view.nodes[row.primary].why_unhealthy and rng.random() < 0.5:
                 return commands.SeizeVolumeGroup(id=row.id, epoch=row.epoch)
         node, name = rng.choice(view.sorted_nodes()), rng.choice(sorted(self.specs))
         service = view.service_named(name)

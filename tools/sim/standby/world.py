@@ -22,14 +22,14 @@ from meshswarm.forecast.shape import HEARTBEAT_MS, Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.peers import Peer
-from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.roster import Roster
 from meshswarm.model.service import RuntimeKind
 from tools.sim.endpoint import SimEndpoint
 from tools.sim.journal import CLUSTER
 from tools.sim.network import Destination
 from tools.sim.process import Process, SharedParts
-from tools.sim.standby.hosts import Post, SickRuntime, SimDatagrams, SimFence, StandbyHost
+from tools.sim.standby.hosts import Post, SimDatagrams, SimFence, StandbyHost, UnhealthyRuntime
 from tools.sim.standby.ledger import Ledger
 from tools.sim.standby.storage import SimPool
 from tools.sim.world import World
@@ -154,7 +154,7 @@ class _StandbyProcess(Process):
             ),
             managers,
             host.data_dir,
-            [SickRuntime(host, loop, rng, world.carrying_out, RuntimeKind.DOCKER)],
+            [UnhealthyRuntime(host, loop, rng, world.carrying_out, RuntimeKind.DOCKER)],
             Surroundings(
                 wall_ms=host.wall_ms,
                 boot_ms=host.boot_ms,
@@ -166,7 +166,7 @@ class _StandbyProcess(Process):
         )
         pool = SimPool(host.storage, loop, rng, host.in_use)
         host.dismiss_deputy()
-        agent.symptoms.sources += [partial(host.ailment, kind) for kind in AilmentKind]
+        agent.symptoms.sources += [partial(host.condition, kind) for kind in ConditionKind]
         keeper = world.keepers[host.id] = GroupKeeper(
             agent,
             pool,

@@ -19,27 +19,27 @@ from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.agent.runtimes.procfs import Mark
 from meshswarm.agent.task_record import Exit, Held, HeldState
-from meshswarm.model.ailment import Ailment, AilmentKind
+from meshswarm.model.node_condition import ConditionKind, NodeCondition
 from meshswarm.model.task import Reason
 
 TICK_S = 1.0
 """Times are counted in ticks, so that a pause of this process is not blamed on the engine."""
 
 ASK_TICKS, TRAITS_TICKS = 2, 30
-SICK_TICKS = 10
+UNHEALTHY_TICKS = 10
 """An engine is unhealthy after this many ticks without an answer. A restart takes fewer."""
 
 CRASHES, CRASH_TICKS = 3, 60
 """It is also unhealthy while it has ended this often within this many ticks."""
 
-SILENT = Ailment(AilmentKind.ENGINE, "its engine does not answer")
-CRASHING = Ailment(AilmentKind.ENGINE, "its engine keeps restarting")
+SILENT = NodeCondition(ConditionKind.ENGINE, "its engine does not answer")
+CRASHING = NodeCondition(ConditionKind.ENGINE, "its engine keeps restarting")
 
 _GONE = Exit(code=None, message="it ended while its engine did not answer")
 
 
 class Pulse:
-    """Keeps the `ailment` of the board, and the state of its tasks while the engine is silent."""
+    """Keeps the `condition` of the board, and the state of its tasks while the engine is silent."""
 
     def __init__(self, engine: Engine, board: Board) -> None:
         self._is_doubted = False
@@ -110,7 +110,7 @@ class Pulse:
 
     async def _judge(self) -> None:
         board, symptom = self._board, self._symptom()
-        if board.sees_tasks and not (symptom or board.silence or board.ailment):
+        if board.sees_tasks and not (symptom or board.silence or board.condition):
             return
         running = [one for one in board.all() if one.state is HeldState.RUNNING]
         if not board.sees_tasks and running and running[0].runtime_id != self._sought:
@@ -119,16 +119,16 @@ class Pulse:
         if symptom is SILENT:
             board.note_silence("the Docker engine does not answer")
         gone = await self._gone(running) if symptom or board.silence else []
-        if symptom is None or board.ailment or gone or not self._is_harmless(running):
-            board.ailment = symptom
+        if symptom is None or board.condition or gone or not self._is_harmless(running):
+            board.condition = symptom
         for held in gone if board.silence else ():
             # An engine that only restarts will tell the exit code.
-            if board.ailment or held.runtime_id in self._signalled:
+            if board.condition or held.runtime_id in self._signalled:
                 board.put(evolve(held, state=HeldState.EXITED, exit=_GONE))
         self._signalled &= {one.runtime_id for one in running}
 
-    def _symptom(self) -> Ailment | None:
-        if self._asked_at is not None and self._tick - self._asked_at >= SICK_TICKS:
+    def _symptom(self) -> NodeCondition | None:
+        if self._asked_at is not None and self._tick - self._asked_at >= UNHEALTHY_TICKS:
             return SILENT
         is_often = len(self._crashes) == CRASHES and self._tick - self._crashes[0] < CRASH_TICKS
         return CRASHING if is_often else None

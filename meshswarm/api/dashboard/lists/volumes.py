@@ -106,7 +106,9 @@ def volume_section(view: View, data: Sequence[backups.Data]) -> Section:
 def _node(view: View, node_id: NodeId) -> Cell:
     if node_id not in view.nodes:
         return "a removed node"
-    state = " (unhealthy)" if view.nodes[node_id].sickness else " (down)" * is_lost(view, node_id)
+    state = (
+        " (unhealthy)" if view.nodes[node_id].why_unhealthy else " (down)" * is_lost(view, node_id)
+    )
     return host_link(name_of(view, node_id)), state
 
 

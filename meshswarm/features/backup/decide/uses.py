@@ -373,7 +373,7 @@ def _opening(view: View, choice: Choice, copy: Copy, data: Sequence[Data], paths
 def _node_for(view: View, choice: Choice, copy: Copy, data: Sequence[Data]) -> NodeId:
     """Return the node that stages a copy. Prefer the copy's node, then the live data's node."""
     nodes = (view.nodes[one] for one in image_nodes(view))
-    able = [x.id for x in nodes if x.availability is Availability.ACTIVE and not x.is_sick]
+    able = [x.id for x in nodes if x.availability is Availability.ACTIVE and not x.is_unhealthy]
     best = [copy.origin and copy.origin.node_id, *(one.node_id for one in data), *able]
     for node_id in [choice.node.id] if choice.node else best:
         if node_id is not None and node_id in able:

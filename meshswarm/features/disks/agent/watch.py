@@ -15,9 +15,9 @@ from meshswarm.agent.settings import AgentIdentity
 from meshswarm.agent.task_record import Records
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
-from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.disk_use import BUILD_CACHE_METHOD, LIST_METHOD, REMOVE_METHOD, images_of
 from meshswarm.model.node import NodeDescription
+from meshswarm.model.node_condition import ConditionKind, NodeCondition
 lazy from meshswarm.agent.runtimes.docker.containers.spec import own_labels
 lazy from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 lazy from meshswarm.features.disks.agent.engine_storage import EngineStorage
@@ -50,7 +50,7 @@ class DiskWatch:
         self._calls = Calls("docker-disks", 1)
         self._images: tuple[str, ...] = ()
         self._low = ""
-        self.ailment: Ailment | None = None
+        self.condition: NodeCondition | None = None
         self.use = UseSurvey(lambda: self._low, self._measure_use, describe_again)
 
     def _measure_use(self) -> dict[str, int]:
@@ -81,7 +81,7 @@ class DiskWatch:
                 self._storage.close()
 
     async def keep_examining(self) -> None:
-        """Keep `ailment` current, until cancelled."""
+        """Keep `condition` current, until cancelled."""
         looks = 0
         while True:
             await asyncio.sleep(FAULT_LOOK_S)
@@ -91,7 +91,9 @@ class DiskWatch:
             except TimeoutError:
                 fault = "its disk does not answer"
             looks = looks + 1 if fault else 0
-            self.ailment = Ailment(AilmentKind.DISK, fault) if looks >= FAULT_LOOKS else None
+            self.condition = (
+                NodeCondition(ConditionKind.DISK, fault) if looks >= FAULT_LOOKS else None
+            )
             if self._space.low != self._low:
                 self._space.outdated.set()
 

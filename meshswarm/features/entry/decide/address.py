@@ -51,7 +51,7 @@ def obstacle_of(node: Node) -> str:
         return "it is down"
     if node.is_shutting_down:
         return "it shuts down"
-    if node.is_sick:
+    if node.is_unhealthy:
         return "it is unhealthy"
     if node.availability is Availability.DRAIN:
         return DRAINED

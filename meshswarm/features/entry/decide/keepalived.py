@@ -19,6 +19,7 @@ from attrs import frozen
 
 from meshswarm.features.entry.decide.address import interface_for
 from meshswarm.features.entry.decide.traefik import PORTS
+from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId
 from meshswarm.model.entry import ENTRY, floating_address
 from meshswarm.network.devices import is_ours
@@ -40,6 +41,7 @@ _DEVICE = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}")
 _OF_ENGINES = re.compile(r"docker0|docker_gwbridge|podman[0-9]+|br-[0-9a-f]{12}")
 
 
+@stored_as(is_unhealthy="is_sick")
 @frozen(kw_only=True)
 class Duty:
     """A node's part in the floating address."""
@@ -52,7 +54,7 @@ class Duty:
     entry_port: int = 0
     """The entry's port for HTTP; 0 while the entry is disabled."""
     is_drained: bool = False
-    is_sick: bool = False
+    is_unhealthy: bool = False
     is_named: bool = False
     """Whether the leader's command has led the clients to this node."""
 
@@ -78,7 +80,7 @@ def duty_of(routes: Routes, node_id: NodeId) -> Duty | None:
         peers=tuple(sorted({one.wire.address for one in others})),
         entry_port=next((one.published for one in ports if one.target == PORTS["http"]), 0),
         is_drained=me.is_drained,
-        is_sick=me.is_sick,
+        is_unhealthy=me.is_unhealthy,
         is_named=route.holder == me.id,
     )
 

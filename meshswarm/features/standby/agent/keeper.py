@@ -36,7 +36,7 @@ from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Reply, Request
-from meshswarm.model.ailment import Ailment, AilmentKind
+from meshswarm.model.node_condition import ConditionKind, NodeCondition
 from meshswarm.model.postgres import FOLLOW
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import RuntimeKind
@@ -134,7 +134,7 @@ class GroupKeeper:
         serve_call(agent.endpoint, POLL, self._owner.answer_poll)
         serve_stream(agent.endpoint, SEND, self._owner.send)
         serve_call(agent.endpoint, STATUS, self._tell_status)
-        agent.symptoms.sources.append(self._ailment)
+        agent.symptoms.sources.append(self._condition)
         self._parts = {False: _Parts(pool, self._owner, self._copies)}
         """The parts for groups that are copied by snapshots, and for those that are streamed."""
         if servers is not None:
@@ -202,9 +202,9 @@ class GroupKeeper:
         """Return whether this node owns a volume group that has a standby."""
         return any(row.primary == self._me and row.standbys for row in self._latest.values())
 
-    def _ailment(self) -> Ailment | None:
+    def _condition(self) -> NodeCondition | None:
         gone = [row.title for row in self._latest.values() if decide.needs_takeover(row, self._me)]
-        return Ailment(AilmentKind.POOL, f"{DATA_GONE} {min(gone)}") if gone else None
+        return NodeCondition(ConditionKind.POOL, f"{DATA_GONE} {min(gone)}") if gone else None
 
     def _why_unfit(self) -> str:
         engine = self._agent.runtimes.get(RuntimeKind.DOCKER)

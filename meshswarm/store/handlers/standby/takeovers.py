@@ -87,7 +87,7 @@ def seize(transaction: Transaction, command: SeizeVolumeGroup) -> Effects:
     """Begin a takeover from an unhealthy primary, whose loss is accepted."""
     view = transaction.view
     row = find_volume_group(view, command.id)
-    cause = view.nodes[row.primary].sickness if row.primary in view.nodes else ""
+    cause = view.nodes[row.primary].why_unhealthy if row.primary in view.nodes else ""
     if row.epoch != command.epoch or row.is_lost or row.is_ended or not cause:
         raise Conflict(f"{row.title} or its node has changed meanwhile", hint="meshswarm volume ls")
     return _begin(transaction, row, TakeoverKind.LOST, None, cause=cause, is_accepted=True)

@@ -1,4 +1,4 @@
-"""An engine is sick once its silence has lasted, and its containers are watched without it."""
+"""An engine is unhealthy once its silence has lasted, and its containers are watched without it."""
 
 import asyncio
 from functools import partial
@@ -9,7 +9,7 @@ import pytest
 
 from meshswarm.agent.host_facts import describe
 from meshswarm.agent.runtimes.docker.containers.own_exits import KEPT_EVENTS, was_stopped
-from meshswarm.agent.runtimes.docker.pulse import CRASHING, SICK_TICKS, SILENT, Pulse
+from meshswarm.agent.runtimes.docker.pulse import CRASHING, SILENT, UNHEALTHY_TICKS, Pulse
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.model.service import RuntimeKind
@@ -36,23 +36,23 @@ def judged(*, silent_ticks=0, restarts=0, restores_live=False, is_alive=True):
 
     pulse._find = find
     asyncio.run(pulse._judge())
-    return board.ailment, board.look("t").state
+    return board.condition, board.look("t").state
 
 
 @pytest.mark.parametrize(
-    ("case", "ailment", "state"),
+    ("case", "condition", "state"),
     [
         ({"silent_ticks": 7, "is_alive": False}, None, HeldState.RUNNING),
-        ({"silent_ticks": SICK_TICKS, "is_alive": False}, SILENT, HeldState.EXITED),
-        ({"silent_ticks": SICK_TICKS}, SILENT, HeldState.RUNNING),
+        ({"silent_ticks": UNHEALTHY_TICKS, "is_alive": False}, SILENT, HeldState.EXITED),
+        ({"silent_ticks": UNHEALTHY_TICKS}, SILENT, HeldState.RUNNING),
         ({"silent_ticks": 999, "restores_live": True}, None, HeldState.RUNNING),
         ({"silent_ticks": 999, "restores_live": True, "is_alive": False}, SILENT, HeldState.EXITED),
         ({"restarts": 2}, None, HeldState.RUNNING),
         ({"restarts": 3}, CRASHING, HeldState.RUNNING),
     ],
 )
-def test_the_verdict_on_an_engine(case, ailment, state):
-    assert (ailment, state) == judged(**case)
+def test_the_verdict_on_an_engine(case, condition, state):
+    assert (condition, state) == judged(**case)
 
 
 LATE, REFUSED = TimeoutError(), RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, "it restarts")
@@ -63,7 +63,7 @@ LATE, REFUSED = TimeoutError(), RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, "it r
     [
         (["28", LATE, "28", REFUSED], 0, [True, True, True, True]),
         (["28", LATE, LATE, "28"], 0, [True, True, False, True]),
-        (["28", REFUSED], SICK_TICKS, [True, False]),
+        (["28", REFUSED], UNHEALTHY_TICKS, [True, False]),
         ([LATE], 0, [False]),
     ],
 )

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from meshswarm.agent.volumes.folders import size_of
-from meshswarm.model.ailment import Ailment, AilmentKind
 from meshswarm.model.disk_use import LIVE_DATA, OLD_DATA, SNAPSHOTS
+from meshswarm.model.node_condition import ConditionKind, NodeCondition
 
 FULL_BYTES, FULL_S = 32 << 20, 3.0
 """A pool is full once it has had less free space for this time. Deleted snapshots free it late."""
@@ -22,11 +22,15 @@ HANGS_S = 20.0
 FAILED_READS = 2
 """A pool is unreadable once this many copies of one group in a row have ended with an I/O error."""
 
-FULL = Ailment(AilmentKind.POOL, "its volume pool is full")
-HANGING = Ailment(AilmentKind.POOL, "its volume pool does not answer")
-UNREADABLE = Ailment(AilmentKind.POOL, "its volume pool fails to read data, with I/O errors")
-LOSING = Ailment(AilmentKind.POOL, "its volume pool has failed to write, with an I/O error")
-BROKEN = Ailment(AilmentKind.BROKEN_POOL, "its volume pool takes no writes, as after an I/O error")
+FULL = NodeCondition(ConditionKind.POOL, "its volume pool is full")
+HANGING = NodeCondition(ConditionKind.POOL, "its volume pool does not answer")
+UNREADABLE = NodeCondition(
+    ConditionKind.POOL, "its volume pool fails to read data, with I/O errors"
+)
+LOSING = NodeCondition(ConditionKind.POOL, "its volume pool has failed to write, with an I/O error")
+BROKEN = NodeCondition(
+    ConditionKind.BROKEN_POOL, "its volume pool takes no writes, as after an I/O error"
+)
 
 
 def use_of(roots: Iterable[Path]) -> dict[str, int]:
@@ -96,8 +100,8 @@ class PoolHealth:
         self._failed_reads.clear()
         self._has_failed_write = False
 
-    def ailment(self) -> Ailment | None:
-        """Return what ails the pool now."""
+    def condition(self) -> NodeCondition | None:
+        """Return the pool's present condition."""
         now_s = self._clock()
         if self._is_broken:
             return BROKEN

@@ -36,7 +36,7 @@ def add_pool(agent: Agent, *others: RetainingPool) -> BtrfsPool:
     )
 
     def is_low() -> bool:
-        is_full = any(one.health.ailment() is FULL for one in others)
+        is_full = any(one.health.condition() is FULL for one in others)
         return is_full or bool(pool.facts.low_space or agent.space.low)
 
     roots = [pool.root, *(one.root for one in others)]
@@ -48,7 +48,7 @@ def add_pool(agent: Agent, *others: RetainingPool) -> BtrfsPool:
     docker = cast(DockerRuntime, agent.runtimes[RuntimeKind.DOCKER])
     docker.volumes.show_group = partial(_show, pool)
     pool.sees_containers = lambda: bool(docker.board.silence) and docker.board.sees_tasks
-    agent.symptoms.sources.append(pool.health.ailment)
+    agent.symptoms.sources.append(pool.health.condition)
     RetainedCalls(pool, *others).serve(agent.endpoint)
     agent.describers.append(described)
     agent.parts["volume pool"] = pool.run

@@ -78,7 +78,7 @@ class PostgresServers:
                 await asyncio.sleep(TEND_S)
                 try:
                     async with pool.used():
-                        if self._primaries or self._followers or pool.health.ailment():
+                        if self._primaries or self._followers or pool.health.condition():
                             await pool.tend()
                         await self._give_way()
                         if not is_swept:

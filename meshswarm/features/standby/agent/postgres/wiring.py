@@ -53,7 +53,7 @@ def add_servers(agent: Agent, servers: PostgresServers, rows: Rows) -> None:
 
     docker.volumes.show_group, docker.adjust = show, partial(_wrap, servers, rows)
     serve_call(agent.endpoint, EXAMINE, partial(_answer, servers))
-    agent.symptoms.sources.append(servers.pool.health.ailment)
+    agent.symptoms.sources.append(servers.pool.health.condition)
     agent.parts["PostgreSQL"] = servers.run
     agent.before_removal.append(leave)
 

@@ -14,7 +14,7 @@ from meshswarm.cluster.journal.journal import Journal
 from meshswarm.cluster.journal.mark import SyncFailed
 
 
-class SickDisk:
+class FaultyDisk:
     """Takes hold of an open journal; all ends with `heal`, or with the journal."""
 
     def __init__(self, journal: Journal) -> None:
@@ -25,7 +25,7 @@ class SickDisk:
         self.commits_tried = 0
         self.failed_syncs: list[int] = []
         """The value of `commits_tried` at each sync that failed."""
-        journal.disk.pace.note(STALL_MS)  # It is known to be sick: no event loop waits for it.
+        journal.disk.pace.note(STALL_MS)  # It is known to be unhealthy: no event loop waits for it.
         self._write, self._sync = log._write, log._sync
         log._write = self._written
         log._sync = self._synced

@@ -1,7 +1,7 @@
-"""PostgreSQL with a standby leaves a sick server, and its clients find out.
+"""PostgreSQL with a standby leaves an unhealthy server, and its clients find out.
 
-Each row makes the database's server sick. `pytest -rP` shows the outage, the lost writes and the
-longest hang. All rows are marked `long`, but for one of each way in which a volume group leaves.
+Each row makes the database's server unhealthy. `pytest -rP` shows the outage, the lost writes and
+the longest hang. All rows are marked `long`, but for one of each way in which a group leaves.
 """
 
 import logging
@@ -17,7 +17,7 @@ import pytest
 from attrs import frozen
 
 from meshswarm.network.devices import VXLAN_PORT
-from tests.support import sick_clients
+from tests.support import outage_clients
 from tests.support.dev import eventually
 from tests.support.servers import all_ready, has_whole_copy, listed, reporting
 from tools.rig import postgres
@@ -86,7 +86,7 @@ PASSING, ENDING = "nft delete table inet sick", "systemctl stop sick"
 
 @frozen
 class Row:
-    """Lines of shell that make the database's server sick, and well again."""
+    """Lines of shell that make the database's server unhealthy, and well again."""
 
     harm: str
     cure: str
@@ -183,7 +183,7 @@ def cluster():
     with kept.cluster() as site:
         eventually(partial(all_ready, site))
         (site.home / "compose.yml").write_text(STACK)
-        shutil.copy(sick_clients.__file__, site.home / "clients.py")
+        shutil.copy(outage_clients.__file__, site.home / "clients.py")
         site.meshswarm("deploy", "-p", "t")
         yield site
 
@@ -214,7 +214,7 @@ def primary(site):
 def clients(site, server):
     """Yield a function that returns the lines of clients that use this server in three ways."""
     outside = site.home / "outside.log"
-    shutil.copy(sick_clients.__file__, server.path("/clients.py"))
+    shutil.copy(outage_clients.__file__, server.path("/clients.py"))
     # With `exec`, the log has been emptied when the command returns.
     output = "-p Type=exec -p StandardOutput=truncate:/clients.log"
     server.run(f"systemd-run -q --unit clients {output} python3 /clients.py {server.address}")
@@ -235,7 +235,7 @@ def clients(site, server):
             for kind in ("asks", "waits")
         }
 
-    command = [sys.executable, "-I", sick_clients.__file__, server.address]
+    command = [sys.executable, "-I", outage_clients.__file__, server.address]
     with outside.open("w") as log, subprocess.Popen(command, stdout=log) as process:
         try:
             eventually(lambda: are_connected(lines(), 0))
@@ -265,33 +265,33 @@ def stated_loss_s(site):
     return float(figure) / (1_000 if unit == "ms" else 1)
 
 
-def cure(site, sick, row):
+def cure(site, unhealthy, row):
     if row.cure != REBOOT:
-        sick.run(row.cure)
+        unhealthy.run(row.cure)
         return
-    if sick.is_on:  # its disk for volumes is replaced
-        sick.run(f"rm {POOL}.img; sync -f /")
-        sick.cut_power()
-    site.boot(sick.name)
+    if unhealthy.is_on:  # its disk for volumes is replaced
+        unhealthy.run(f"rm {POOL}.img; sync -f /")
+        unhealthy.cut_power()
+    site.boot(unhealthy.name)
 
 
 @pytest.mark.parametrize("name", cases(STAYING))
 def test_the_database_stays_and_loses_nothing(site, name):
-    row, sick = STAYING[name], primary(site)
-    well = next(one for one in site.servers.values() if one is not sick)
+    row, unhealthy = STAYING[name], primary(site)
+    well = next(one for one in site.servers.values() if one is not unhealthy)
 
     with Writer([well.address], answer_s=2).writing() as writer:
         more_writes(writer)
         try:
-            sick.run(row.harm)
+            unhealthy.run(row.harm)
             more_writes(writer)
         finally:
-            cure(site, sick, row)
+            cure(site, unhealthy, row)
         eventually(partial(all_ready, site))
         more_writes(writer)
 
     log.warning("%s: outage %.1f s", name, outage_s(writer))
-    assert (sick, []) == (primary(site), lost_writes(well, writer))
+    assert (unhealthy, []) == (primary(site), lost_writes(well, writer))
     if name in ("live-restore", "restart fails"):
         assert 1 == len({one.server for one in writer.confirmed})
     if name == "live-restore":  # Docker 20.10 has miscounted the volume's mounts
@@ -299,7 +299,7 @@ def test_the_database_stays_and_loses_nothing(site, name):
         (snapshot,) = site.rows("volume", "snapshot", "ls", "t_data")
         site.meshswarm("volume", "snapshot", "restore", "t_data", snapshot["name"], "--yes")
         assert [] == lost_writes(well, writer)
-        sick.run(LIVE_RESTORE.format('s/"live-restore":true/"live-restore":false/'))
+        unhealthy.run(LIVE_RESTORE.format('s/"live-restore":true/"live-restore":false/'))
 
 
 def test_the_database_serves_on_while_all_nodes_are_stopped(site):
@@ -333,25 +333,27 @@ def test_a_move_to_an_engine_that_has_just_stopped_leaves_the_database_where_it_
 
 @pytest.mark.parametrize("name", cases(MOVING))
 def test_the_database_leaves_and_its_clients_find_out(site, name):
-    row, sick = MOVING[name], primary(site)
-    well = next(one for one in site.servers.values() if one is not sick)
-    site.try_("cluster", "elect", sick.name)
+    row, unhealthy = MOVING[name], primary(site)
+    well = next(one for one in site.servers.values() if one is not unhealthy)
+    site.try_("cluster", "elect", unhealthy.name)
 
     with clients(site, well) as lines, Writer([well.address], answer_s=2).writing() as writer:
         began_s = more_writes(writer).confirmed_s
         try:
-            sick.run(row.harm) if row.harm else sick.cut_power()
-            eventually(lambda: set(nodes_of(site, "t_db")) - {sick.name})
+            unhealthy.run(row.harm) if row.harm else unhealthy.cut_power()
+            eventually(lambda: set(nodes_of(site, "t_db")) - {unhealthy.name})
             last = more_writes(writer)
             back_s = next(one.confirmed_s for one in writer.confirmed if one.server == last.server)
             eventually(lambda: are_connected(lines(), began_s))
             if row.moves_web:
-                eventually(lambda: sum(one != sick.name for one in nodes_of(site, "t_web")) == 3)
+                eventually(
+                    lambda: sum(one != unhealthy.name for one in nodes_of(site, "t_web")) == 3
+                )
             if name == "link lossy":
-                eventually(lambda: site.rows("cluster", "status")["leader"] != sick.name)
+                eventually(lambda: site.rows("cluster", "status")["leader"] != unhealthy.name)
             told_s = max(some[-2][1] for some in lines().values())
         finally:
-            cure(site, sick, row)
+            cure(site, unhealthy, row)
 
     lost = lost_writes(well, writer)
     figures = back_s - began_s, outage_s(writer), len(lost), max(0, told_s - back_s)
@@ -360,7 +362,7 @@ def test_the_database_leaves_and_its_clients_find_out(site, name):
     assert servers == sorted(servers), "two servers confirmed writes at the same time"
     assert row.loses or not lost
     if "pool" in name:
-        eventually(lambda: "t_data" not in sick.run("docker volume ls"))
+        eventually(lambda: "t_data" not in unhealthy.run("docker volume ls"))
     if name == "power cut":
         eventually(lambda: "works again, it retains" not in site.meshswarm("why", "t_db"))
     if lost:

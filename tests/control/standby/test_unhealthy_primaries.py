@@ -1,11 +1,11 @@
-"""A volume group leaves a sick primary, without loss if it can, and each loss stays on record."""
+"""A group leaves an unhealthy primary, without loss if it can, and each loss stays on record."""
 
 import pytest
 from attrs import evolve
 
 from meshswarm.features.standby.decide import needs_takeover
 from meshswarm.formats.text_codes import DATA_GONE
-from meshswarm.model.ailment import AilmentKind
+from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.task import TaskState
 from meshswarm.reports.explain.standby_losses import return_in_words
@@ -61,10 +61,10 @@ def crash(world, times):
         world.work()
 
 
-@pytest.mark.parametrize("kind", sorted({*AilmentKind} - {AilmentKind.BROKEN_POOL}, key=str))
-def test_a_sick_primary_hands_over_and_a_third_node_gets_the_copy(kind):
+@pytest.mark.parametrize("kind", sorted({*ConditionKind} - {ConditionKind.BROKEN_POOL}, key=str))
+def test_an_unhealthy_primary_hands_over_and_a_third_node_gets_the_copy(kind):
     world = StandbyWorld.with_db()
-    world.sicken(A, kind)
+    world.make_unhealthy(A, kind)
     world.wait(2_000)
     hand_over(world, B)
     assert ({"db.1": "b"}, "c") == (world.running(), world.standbys())
@@ -74,7 +74,7 @@ def test_a_sick_primary_hands_over_and_a_third_node_gets_the_copy(kind):
 def test_a_volume_group_is_not_seized_while_it_has_no_service():
     world = StandbyWorld.with_db()
     world.do(RemoveService(service_id=world.view.service_named("db").id))
-    world.sicken(A, AilmentKind.BROKEN_POOL)
+    world.make_unhealthy(A, ConditionKind.BROKEN_POOL)
     world.wait(5_000)
     assert world.row.takeover is None
     assert "Docker Compose" in doubt_of_fence(world.view, world.row)
@@ -84,7 +84,7 @@ def test_a_volume_group_is_not_seized_while_it_has_no_service():
 
 def test_a_volume_group_is_seized_only_after_its_primary_has_reported_the_fence():
     world = StandbyWorld.with_db()
-    world.sicken(A, AilmentKind.BROKEN_POOL)
+    world.make_unhealthy(A, ConditionKind.BROKEN_POOL)
     world.wait(30_000)
     world.offer(B)
     assert (A.id, None) == (world.row.primary, world.row.standbys[0].offer)
@@ -98,31 +98,31 @@ def test_a_volume_group_is_seized_only_after_its_primary_has_reported_the_fence(
 @pytest.mark.parametrize(
     ("kind", "state", "obstacle", "is_seized"),
     [
-        (AilmentKind.POOL, CopyState.WHOLE, "send ioctl failed", True),
-        (AilmentKind.DISK, CopyState.WHOLE, "send ioctl failed", True),
-        (AilmentKind.POOL, CopyState.BEHIND, "", True),
-        (AilmentKind.POOL, CopyState.WHOLE, "", False),
-        (AilmentKind.DISK, CopyState.BEHIND, "", False),
-        (AilmentKind.LINK, CopyState.WHOLE, "no data arrived", False),
+        (ConditionKind.POOL, CopyState.WHOLE, "send ioctl failed", True),
+        (ConditionKind.DISK, CopyState.WHOLE, "send ioctl failed", True),
+        (ConditionKind.POOL, CopyState.BEHIND, "", True),
+        (ConditionKind.POOL, CopyState.WHOLE, "", False),
+        (ConditionKind.DISK, CopyState.BEHIND, "", False),
+        (ConditionKind.LINK, CopyState.WHOLE, "no data arrived", False),
     ],
 )
 def test_a_primary_that_cannot_send_its_last_snapshot_is_seized_before_the_copy_is_too_old(
     kind, state, obstacle, is_seized
 ):
     world = StandbyWorld.with_db()
-    world.sicken(A, kind)
+    world.make_unhealthy(A, kind)
     world.take_last_snapshot()
     world.do(standby_report(world.row, B.id, state, obstacle=obstacle))
     world.wait(26_000 if is_seized else 100_000)
     assert is_seized is world.row.is_seized
 
 
-@pytest.mark.parametrize("later", [AilmentKind.POOL, AilmentKind.BROKEN_POOL])
+@pytest.mark.parametrize("later", [ConditionKind.POOL, ConditionKind.BROKEN_POOL])
 def test_a_long_grace_period_does_not_let_the_copy_grow_too_old(later):
     world, spec = StandbyWorld(), stateful("db", "data")
     world.deploy(evolve(spec, task=evolve(spec.task, stop_grace_period_s=120)))
-    world.sicken(A, AilmentKind.POOL)
-    world.sicken(A, later)
+    world.make_unhealthy(A, ConditionKind.POOL)
+    world.make_unhealthy(A, later)
     world.do(standby_report(world.row, B.id, CopyState.BEHIND))
     world.wait(16_000)
     assert world.row.is_seized
@@ -130,19 +130,19 @@ def test_a_long_grace_period_does_not_let_the_copy_grow_too_old(later):
 
 def test_an_owner_that_sends_no_last_snapshot_is_seized_and_keeps_the_volume_group_if_it_recovers():
     world = StandbyWorld.with_db()
-    world.sicken(A, AilmentKind.ENGINE)
+    world.make_unhealthy(A, ConditionKind.ENGINE)
     world.wait(26_000)
     assert world.row.is_seized
 
-    world.sicken(A)
+    world.make_unhealthy(A)
 
     assert ({"db.1": "a"}, None) == (world.running(), world.row.takeover)
 
 
-def test_only_a_user_takes_an_old_copy_from_a_sick_primary():
+def test_only_a_user_takes_an_old_copy_from_an_unhealthy_primary():
     world = StandbyWorld.with_db()
     assert world.propose(SeizeVolumeGroup(id=world.row.id, epoch=1)).error is not None
-    world.sicken(A, AilmentKind.BROKEN_POOL)
+    world.make_unhealthy(A, ConditionKind.BROKEN_POOL)
     fence(world)
     world.offer(B, age_ms=90_000)
     assert (A.id, None) == (world.row.primary, world.row.takeover)
@@ -158,7 +158,7 @@ def test_only_a_user_takes_an_old_copy_from_a_sick_primary():
 def test_a_standby_without_an_engine_does_not_take_over():
     world = StandbyWorld.with_db()
     world.slow.add(C.id)
-    world.sicken(B, AilmentKind.ENGINE)
+    world.make_unhealthy(B, ConditionKind.ENGINE)
     world.kill(A)
     world.wait(20_000)
     world.offer(B)
@@ -300,12 +300,12 @@ def with_a_copy_behind():
     return world
 
 
-@pytest.mark.parametrize("kind", [AilmentKind.ENGINE, AilmentKind.POOL, AilmentKind.DISK])
+@pytest.mark.parametrize("kind", [ConditionKind.ENGINE, ConditionKind.POOL, ConditionKind.DISK])
 @pytest.mark.parametrize(("behind_ms", "is_seized"), [(1_000, True), (600_000, False)])
 def test_tasks_are_cut_off_only_for_a_copy_that_may_take_over(kind, behind_ms, is_seized):
     world = with_a_copy_behind()
     world.wait(behind_ms)
-    world.sicken(A, kind)
+    world.make_unhealthy(A, kind)
     assert is_seized == world.row.is_seized
 
 
@@ -316,11 +316,11 @@ def test_a_host_that_shuts_down_hands_over_to_a_copy_that_is_behind():
     assert ({"db.1": "b"}, 0) == (world.running(), world.row.last_switch.lost_ms)
 
 
-def test_a_sick_primary_does_not_wait_for_the_target_of_a_move():
+def test_an_unhealthy_primary_does_not_wait_for_the_target_of_a_move():
     world = StandbyWorld.with_db()
     world.slow.add(C.id)
     world.do(MoveVolumeGroup(id=world.row.id, node_id=C.id))
-    world.sicken(A, AilmentKind.ENGINE)
+    world.make_unhealthy(A, ConditionKind.ENGINE)
     hand_over(world, B)
     assert {"db.1": "b"} == world.running()
 
@@ -355,9 +355,9 @@ def test_the_way_back_ends_the_loss_also_where_the_volume_group_has_moved_back_b
 def test_nothing_moves_if_the_standby_is_stopped_just_after_the_primary():
     world = StandbyWorld.with_db()
     world.slow.add(C.id)
-    world.sicken(A, AilmentKind.STOPPING)
+    world.make_unhealthy(A, ConditionKind.STOPPING)
     world.wait(1_000)
-    world.sicken(B, AilmentKind.STOPPING)
+    world.make_unhealthy(B, ConditionKind.STOPPING)
     world.wait(5_000)
     assert ({"db.1": "a"}, 0) == (world.running(), world.row.takeovers)
 
@@ -369,17 +369,19 @@ def test_only_the_volume_group_whose_data_is_gone_is_seized_at_once(obstacle, is
     assert is_seized is needs_takeover(world.row, A.id)
     assert not needs_takeover(evolve(world.row, services=()), A.id)
     assert not needs_takeover(evolve(world.row, standbys=()), A.id)
-    world.sicken(A, AilmentKind.POOL)
+    world.make_unhealthy(A, ConditionKind.POOL)
     assert is_seized is world.row.is_seized
 
 
-@pytest.mark.parametrize("kind", [AilmentKind.POOL, AilmentKind.BROKEN_POOL, AilmentKind.ENGINE])
+@pytest.mark.parametrize(
+    "kind", [ConditionKind.POOL, ConditionKind.BROKEN_POOL, ConditionKind.ENGINE]
+)
 def test_a_primary_that_cannot_serve_tries_again_soon_after_its_standby_has_returned(kind):
     world = StandbyWorld.with_db()
     world.slow = {C.id}
-    if kind is AilmentKind.POOL:
+    if kind is ConditionKind.POOL:
         world.do(primary_report(world.row, obstacle=f"{DATA_GONE} data"))
-    world.sicken(A, kind)
+    world.make_unhealthy(A, kind)
     world.kill(B)
     world.wait(6_000)
     assert world.row.failure

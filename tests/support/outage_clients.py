@@ -1,7 +1,7 @@
 """Clients of PostgreSQL that never give up a connection by themselves. Needs only Python.
 
-`python sick_clients.py HOST` keeps one connection that asks all the time, and one that only waits.
-Each prints a line with the monotonic clock when it is made, and when it breaks.
+`python outage_clients.py HOST` keeps one connection that asks all the time, and one that only
+waits. Each prints a line with the monotonic clock when it is made, and when it breaks.
 """
 
 import os

@@ -1,13 +1,15 @@
-"""Define what ails a host that is up: the symptoms that nodes report, and the leader's verdict."""
+"""Define the conditions of a host that is up: the symptoms it reports, and the leader's verdict."""
 
 from enum import Enum
 
 from attrs import frozen
 
+from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId
 
 
-class AilmentKind(Enum):
+@stored_as("AilmentKind")
+class ConditionKind(Enum):
     """The part of a host that does not work."""
 
     ENGINE = "engine"
@@ -26,25 +28,27 @@ class AilmentKind(Enum):
     @property
     def harms_all_tasks(self) -> bool:
         """Return whether tasks without a volume group suffer too."""
-        return self not in (AilmentKind.POOL, AilmentKind.BROKEN_POOL, AilmentKind.STOPPING)
+        return self not in (ConditionKind.POOL, ConditionKind.BROKEN_POOL, ConditionKind.STOPPING)
 
 
+@stored_as("Ailment")
 @frozen
-class Ailment:
+class NodeCondition:
     """One reason why a node cannot serve its tasks."""
 
-    kind: AilmentKind
+    kind: ConditionKind
     message: str
     """A clause about the node, such as "its engine does not answer"."""
     is_shared: bool = False
     """Whether all nodes that are up have a condition of this kind, so that moving cannot help."""
 
 
+@stored_as(conditions="ailments")
 @frozen(kw_only=True)
 class Symptoms:
     """A node's own observations. It reports only those that have lasted for some seconds."""
 
-    ailments: tuple[Ailment, ...] = ()
+    conditions: tuple[NodeCondition, ...] = ()
     unreached: tuple[NodeId, ...] = ()
     """The nodes that do not answer its pings over the overlay."""
     lossy: tuple[NodeId, ...] = ()

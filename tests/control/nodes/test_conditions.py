@@ -6,9 +6,9 @@ from functools import reduce
 import pytest
 from attrs import evolve
 
-from meshswarm.control.nodes.ailments import ailments_of, better_leaders
-from meshswarm.model.ailment import AilmentKind, Symptoms
+from meshswarm.control.nodes.conditions import better_leaders, conditions_of
 from meshswarm.model.network import Wire
+from meshswarm.model.node_condition import ConditionKind, Symptoms
 from meshswarm.model.placement import Placement
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskState
@@ -45,8 +45,8 @@ def loses(*nodes):
         ((misses(B, C), misses(A, C), misses(A, B)), ["shared"] * 3),
     ],
 )
-def test_only_the_word_of_most_others_makes_a_link_sick(reports, verdicts):
-    found = ailments_of(wired(*reports))
+def test_only_the_word_of_most_others_makes_a_link_unhealthy(reports, verdicts):
+    found = conditions_of(wired(*reports))
     words = ["".join("shared" if a.is_shared else a.kind.value for a in some) for some in found]
     assert verdicts == words
 
@@ -65,29 +65,29 @@ def summary(world):
 def test_tasks_leave_once_and_do_not_move_back():
     world = with_web()
 
-    world.sicken(A, AilmentKind.DISK)
+    world.make_unhealthy(A, ConditionKind.DISK)
     world.wait(30_000)
     moved = world.running()
-    world.sicken(A)
+    world.make_unhealthy(A)
     world.wait(600_000)
 
     assert (3, {"b", "c"}, moved) == (len(moved), set(moved.values()), world.running())
     assert ["sick", "well"] == [one.event for one in world.view.nodes[A.id].events]
 
 
-def test_a_sick_pool_moves_no_task_without_a_volume_group():
+def test_an_unhealthy_pool_moves_no_task_without_a_volume_group():
     world = with_web()
-    world.sicken(A, AilmentKind.BROKEN_POOL)
+    world.make_unhealthy(A, ConditionKind.BROKEN_POOL)
     world.wait(30_000)
     assert ["a", "b", "c"] == sorted(world.running().values())
 
 
-@pytest.mark.parametrize("last", [AilmentKind.DISK, AilmentKind.LINK])
-def test_nothing_moves_if_all_nodes_are_sick(last):
+@pytest.mark.parametrize("last", [ConditionKind.DISK, ConditionKind.LINK])
+def test_nothing_moves_if_all_nodes_are_unhealthy(last):
     world = with_web()
     before = set(world.view.tasks)
 
-    for one, kind in ((A, AilmentKind.DISK), (B, AilmentKind.DISK), (C, last)):
+    for one, kind in ((A, ConditionKind.DISK), (B, ConditionKind.DISK), (C, last)):
         world.propose(symptoms_report(one, kind))
     world.wait(600_000)
 
@@ -95,9 +95,9 @@ def test_nothing_moves_if_all_nodes_are_sick(last):
     assert re.search("so nothing moves|no node that is well takes it", summary(world))
 
 
-def test_a_task_that_fits_only_a_sick_node_is_restarted_there():
+def test_a_task_that_fits_only_an_unhealthy_node_is_restarted_there():
     world = with_web(placement=Placement(max_replicas_per_node=1))
-    world.sicken(A, AilmentKind.LINK)
+    world.make_unhealthy(A, ConditionKind.LINK)
 
     world.report(world.view.tasks_on(A.id)[0], TaskState.FAILED)
     world.wait(30_000)
@@ -107,8 +107,8 @@ def test_a_task_that_fits_only_a_sick_node_is_restarted_there():
 
 def test_only_a_bad_link_costs_the_leadership():
     world = StandbyWorld()
-    world.sicken(A, AilmentKind.LINK)
-    world.sicken(B, AilmentKind.ENGINE)
+    world.make_unhealthy(A, ConditionKind.LINK)
+    world.make_unhealthy(B, ConditionKind.ENGINE)
     assert [[C.id], [], []] == [better_leaders(world.view, one.id) for one in (A, B, C)]
 
 
@@ -142,7 +142,7 @@ def without_engines(*others):
     tasks = world.running()
     for one in nodes:
         if one.description.runtimes == only:
-            world.sicken(one, AilmentKind.ENGINE)
+            world.make_unhealthy(one, ConditionKind.ENGINE)
             world.wait(5_000)
     return world, tasks
 
@@ -150,11 +150,11 @@ def without_engines(*others):
 def test_a_missing_engine_counts_only_while_a_service_needs_one():
     world, before = without_engines("b", "c")
     assert before == world.running()
-    assert [""] * 3 == [one.sickness for one in world.view.sorted_nodes()]
+    assert [""] * 3 == [one.why_unhealthy for one in world.view.sorted_nodes()]
 
     world.deploy(service_spec("box", runtime=RuntimeKind.DOCKER, image="box"))
     world.wait(5_000)
-    assert ["its engine fails"] * 3 == [one.sickness for one in world.view.sorted_nodes()]
+    assert ["its engine fails"] * 3 == [one.why_unhealthy for one in world.view.sorted_nodes()]
 
 
 def test_plain_processes_stay_and_start_on_a_node_whose_engine_is_missing():
@@ -163,6 +163,6 @@ def test_plain_processes_stay_and_start_on_a_node_whose_engine_is_missing():
     world.deploy(service_spec("api", replicas=3, runtime=RuntimeKind.PROCESS))
     world.wait(60_000)
 
-    assert world.view.nodes[A.id].is_sick
+    assert world.view.nodes[A.id].is_unhealthy
     assert before.items() <= world.running().items()
     assert ["api", "web"] == sorted(one.service_name for one in world.view.tasks_on(A.id))

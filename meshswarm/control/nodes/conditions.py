@@ -1,4 +1,4 @@
-"""Judge what ails each node that is up, from the symptoms that all nodes report.
+"""Judge the conditions of each node that is up, from the symptoms that all nodes report.
 
 A node that cannot serve a task gives it away: `misplaced_tasks` marks its tasks, and
 `standby.leaving` moves its volume groups. Nothing moves back when the node is well again.
@@ -18,33 +18,33 @@ from meshswarm.control.scheduling.fit import fits
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.units import single
 from meshswarm.ids import NodeId
-from meshswarm.model.ailment import Ailment, AilmentKind, Symptoms
 from meshswarm.model.node import Node, NodeRole, NodeState
+from meshswarm.model.node_condition import ConditionKind, NodeCondition, Symptoms
 from meshswarm.model.service import RuntimeKind, TaskSpec
-from meshswarm.store.topics.nodes import SetAilments
+from meshswarm.store.topics.nodes import SetConditions
 from meshswarm.store.view import View
 
 LEAST_OBSERVERS = 2
 
-_CUT = Ailment(AilmentKind.OVERLAY, "the other nodes do not reach it over the overlay")
-_LOSSY = Ailment(AilmentKind.LINK, "its link loses many packets")
+_CUT = NodeCondition(ConditionKind.OVERLAY, "the other nodes do not reach it over the overlay")
+_LOSSY = NodeCondition(ConditionKind.LINK, "its link loses many packets")
 
 
-def judge_ailments(state: PassState) -> None:
+def judge_conditions(state: PassState) -> None:
     """Update the conditions of the nodes. A node that is down keeps its last ones."""
     nodes, nothing = state.view.nodes.values(), Symptoms()
-    if state.is_quiet or not any(node.ailments or node.symptoms != nothing for node in nodes):
+    if state.is_quiet or not any(node.conditions or node.symptoms != nothing for node in nodes):
         return
     up = [node for node in state.view.sorted_nodes() if node.state is not NodeState.DOWN]
-    for node, found in zip(up, ailments_of(up), strict=True):
-        ailments = tuple(one for one in found if _matters(state.view, node, one))
-        if ailments != node.ailments:
-            state.do(SetAilments(node_id=node.id, ailments=ailments))
+    for node, found in zip(up, conditions_of(up), strict=True):
+        conditions = tuple(one for one in found if _matters(state.view, node, one))
+        if conditions != node.conditions:
+            state.do(SetConditions(node_id=node.id, conditions=conditions))
 
 
-def _matters(view: View, node: Node, ailment: Ailment) -> bool:
+def _matters(view: View, node: Node, condition: NodeCondition) -> bool:
     """Return False for the engine of a node that can still run all that the cluster has."""
-    if ailment.kind is not AilmentKind.ENGINE or node.description.runtimes != (
+    if condition.kind is not ConditionKind.ENGINE or node.description.runtimes != (
         RuntimeKind.PROCESS,
     ):
         return True
@@ -52,7 +52,7 @@ def _matters(view: View, node: Node, ailment: Ailment) -> bool:
     return bool(view.volume_sets) or RuntimeKind.DOCKER in runtimes
 
 
-def ailments_of(nodes: Sequence[Node]) -> list[tuple[Ailment, ...]]:
+def conditions_of(nodes: Sequence[Node]) -> list[tuple[NodeCondition, ...]]:
     """Return the conditions of each of these nodes, which are all that are up."""
     wired = [node for node in nodes if node.is_wired and not node.restart_ms]
     witnesses = [node for node in nodes if node.is_witness]
@@ -63,23 +63,23 @@ def ailments_of(nodes: Sequence[Node]) -> list[tuple[Ailment, ...]]:
     )
     needed = max(LEAST_OBSERVERS, (len(wired) - 1) // 2 + 1)
 
-    def own(node: Node) -> tuple[Ailment, ...]:
+    def own(node: Node) -> tuple[NodeCondition, ...]:
         if troubled[node.id] < needed:
-            return node.symptoms.ailments
-        return (*node.symptoms.ailments, _CUT if unreached[node.id] >= needed else _LOSSY)
+            return node.symptoms.conditions
+        return (*node.symptoms.conditions, _CUT if unreached[node.id] >= needed else _LOSSY)
 
     found = [own(node) for node in nodes]
     of_servers = [some for node, some in zip(nodes, found, strict=True) if not node.is_witness]
     kinds = Counter(kind for some in of_servers for kind in {one.kind for one in some})
     servers = len(of_servers)
-    everyone = dict.fromkeys((AilmentKind.OVERLAY, AilmentKind.LINK), len(wired) or servers)
+    everyone = dict.fromkeys((ConditionKind.OVERLAY, ConditionKind.LINK), len(wired) or servers)
     shared = {kind for kind, count in kinds.items() if count >= everyone.get(kind, servers)}
     return [tuple(evolve(one, is_shared=one.kind in shared) for one in some) for some in found]
 
 
 def has_sound_place(state: PassState, spec: TaskSpec, name: str) -> bool:
     """Return whether a healthy node would take a task of the named service."""
-    sound = (node for node in state.candidates(spec) if not node.is_sick_for(spec.runtime))
+    sound = (node for node in state.candidates(spec) if not node.is_unhealthy_for(spec.runtime))
     occupancy = Occupancy(state, unit := single(state.view, name, spec))
     return any(fits(unit, node, occupancy.of(node.id)) for node in sound)
 
@@ -88,9 +88,9 @@ def better_leaders(view: View, leader: NodeId) -> list[NodeId]:
     """Return the managers that should lead in place of one with a bad link; else none."""
 
     def has_bad_link(node: Node) -> bool:
-        return node.state is NodeState.UNSTABLE or node.suffers(AilmentKind.LINK)
+        return node.state is NodeState.UNSTABLE or node.suffers(ConditionKind.LINK)
 
     if leader not in view.nodes or not has_bad_link(view.nodes[leader]):
         return []
     managers = (node for node in view.servers() if node.role is NodeRole.MANAGER)
-    return [node.id for node in managers if node.state is NodeState.READY and not node.ailments]
+    return [node.id for node in managers if node.state is NodeState.READY and not node.conditions]

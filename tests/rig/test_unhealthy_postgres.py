@@ -1,4 +1,4 @@
-"""With `standby: postgres`, no ailment and no power cut of a server loses a confirmed row.
+"""With `standby: postgres`, no condition and no power cut of a server loses a confirmed row.
 
 The oldest and the newest major version each have a database on the same server, so that each fault
 hits both. `pytest -rP` shows the outages.
@@ -13,7 +13,7 @@ from functools import partial
 
 import pytest
 
-from tests.rig.test_sick_hosts import MOVING, REBOOT, STAYING, Row, nodes_of, outage_s
+from tests.rig.test_unhealthy_hosts import MOVING, REBOOT, STAYING, Row, nodes_of, outage_s
 from tests.support.dev import eventually
 from tests.support.servers import all_ready, listed, reporting
 from tools.rig import postgres
@@ -128,24 +128,24 @@ def checked_writers(site):
 @pytest.mark.parametrize(
     "name", [pytest.param(x, marks=() if x == "overlay cut" else pytest.mark.long) for x in ROWS]
 )
-def test_the_databases_leave_a_sick_server_with_all_rows(site, name):
-    row, sick = ROWS[name], protected(site)[18][0]
-    site.meshswarm("volume", "move", "v14_data", "--to", sick.name)
+def test_the_databases_leave_an_unhealthy_server_with_all_rows(site, name):
+    row, unhealthy = ROWS[name], protected(site)[18][0]
+    site.meshswarm("volume", "move", "v14_data", "--to", unhealthy.name)
     well = protected(site)[18][1]
 
     def have_left():
-        return all(set(nodes_of(site, f"v{major}_db")) - {sick.name} for major in PORTS)
+        return all(set(nodes_of(site, f"v{major}_db")) - {unhealthy.name} for major in PORTS)
 
     with checked_writers(site) as writers:
         try:
-            sick.run(row.harm) if row.harm else sick.cut_power()
+            unhealthy.run(row.harm) if row.harm else unhealthy.cut_power()
             eventually(lambda: name == "node frozen" or have_left())
             for port in PORTS.values():
                 more_writes(writers[port, well.name], 3)
         finally:
-            site.boot(sick.name) if row.cure == REBOOT else sick.run(row.cure)
+            site.boot(unhealthy.name) if row.cure == REBOOT else unhealthy.run(row.cure)
     if name == "pool emptied":
-        eventually(lambda: "_data" not in sick.run("docker volume ls"))
+        eventually(lambda: "_data" not in unhealthy.run("docker volume ls"))
     outages = (outage_s(writers[port, well.name]) for port in PORTS.values())
     log.warning("%s: outages of %.1f s and %.1f s", name, *outages)
 
