@@ -111,7 +111,7 @@ class Attempts:
     async def next(self) -> Link | None:
         """Return the manager to ask next, after a pause between rounds; None if the time is up."""
         if not self._left:
-            if self._are_all_refused or self._are_all_locked or self._no_room is not None:
+            if self._are_all_refused or self._are_all_locked or self._no_space is not None:
                 return None
             pause_s = self._pause_s * random.uniform(0.5, 1.0)
             self._pause_s = min(2 * self._pause_s, PAUSE_MAX_S)
@@ -135,8 +135,8 @@ class Attempts:
         """Return the error for the caller, with the last answer of each manager."""
         if self._are_all_refused:
             return denied(sorted(self._said))
-        if self._no_room is not None and not self._may_have_been_done:
-            return self._no_room
+        if self._no_space is not None and not self._may_have_been_done:
+            return self._no_space
         if self._are_all_locked:
             return Locked(
                 "all managers are locked: they wait for the unlock key",
@@ -195,7 +195,7 @@ class Attempts:
         return len(locked) == len(self._links)
 
     @property
-    def _no_room(self) -> NoRoom | None:
+    def _no_space(self) -> NoRoom | None:
         """Return the error of a leader with a nearly full disk, if it has found no successor."""
         if self._now() - self._began < HAND_OVER_S:
             return None

@@ -121,7 +121,7 @@ class ManagerNode:
             self._call_bulk,
             identity.cluster_id,
             recovered.snapshot,
-            self._heard.has_room,
+            self._heard.has_space,
         )
         self.proposals = self._proposals(clocks or HostClocks(written_ms=restored.written_ms))
         self.encryption = SecretEncryption(
@@ -351,7 +351,7 @@ class ManagerNode:
 
     async def _steer_leadership(self) -> None:
         if self._settings.is_witness:
-            await hand_over_at_once(self.driver, self.proposals, self._heard.has_room)
+            await hand_over_at_once(self.driver, self.proposals, self._heard.has_space)
         else:
             await spare_witnesses(self.driver)
 

@@ -81,7 +81,7 @@ def write_cluster(
     _refuse_repetitions(peers)
     files = [file for node in nodes for file in (node.config, node.key)] + [client, client_key]
     cluster = _new_cluster(name)
-    _make_room(files, force=force)
+    _clear_files(files, force=force)
     clients = [ClientRow(name=CLIENT_NAME, public_key=own.public)]
     for node, pair in zip(nodes, pairs, strict=True):
         _write(node.config, _node_text(node, cluster, peers, clients))
@@ -147,7 +147,7 @@ def refuse_present(files: Sequence[Path], hint: str) -> None:
         )
 
 
-def _make_room(files: Sequence[Path], *, force: bool) -> None:
+def _clear_files(files: Sequence[Path], *, force: bool) -> None:
     if not force:
         refuse_present(files, "choose another --out, or add --force to begin a new cluster")
     try:

@@ -106,8 +106,8 @@ def _virtual_addresses(row: Network, users: Users) -> dict[ServiceId, str]:
     found = {service.id: row.services.get(service.id, "") for service, _ in users}
     taken = set(found.values()) - {""}
     for service, _ in users:
-        has_room = len(taken) < addresses.MAX_ADDRESSED_SERVICES
-        if has_room and not found[service.id] and not service.spec.mode.is_job:
+        has_free_address = len(taken) < addresses.MAX_ADDRESSED_SERVICES
+        if has_free_address and not found[service.id] and not service.spec.mode.is_job:
             address = addresses.free_address(row.subnet, addresses.SERVICES, service.id, taken)
             found[service.id] = address or ""
             taken.add(found[service.id])

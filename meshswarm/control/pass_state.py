@@ -153,7 +153,7 @@ class PassState:
 
     def _try(self, command: Simple) -> str:
         """Add this command to the pass; return why the store refuses it, empty if it does not."""
-        if self.room <= 0:
+        if self.commands_left <= 0:
             self.is_full = True
             return ""
         before = self.view.tasks.get(command.task_id) if isinstance(command, SetDesired) else None
@@ -169,7 +169,7 @@ class PassState:
 
     def do_each(self, commands: Sequence[SetDesired | ForgetTask]) -> None:
         """Add these commands one after the other, much faster than by calls of `do`."""
-        taken = commands[: max(0, self.room)]
+        taken = commands[: max(0, self.commands_left)]
         self.is_full |= len(taken) < len(commands)
         for command, result in zip(taken, carry_out_all(self._transaction, taken), strict=True):
             if isinstance(result, MeshswarmError):
@@ -190,7 +190,9 @@ class PassState:
 
         `loads` are the resulting loads of the nodes, as far as the caller knows them.
         """
-        assert len(commands) <= self.room, f"{len(commands)} commands, at most {self.room}"
+        assert len(commands) <= self.commands_left, (
+            f"{len(commands)} commands, at most {self.commands_left}"
+        )
         errors = place_tasks(self._transaction, commands)
         for error in errors:
             if error is not None:
@@ -208,7 +210,7 @@ class PassState:
                     self.loads.pop(command.node_id, None)
 
     @property
-    def room(self) -> int:
+    def commands_left(self) -> int:
         """Return how many more commands this pass takes."""
         return self._most - len(self.commands)
 

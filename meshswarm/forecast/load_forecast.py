@@ -104,8 +104,10 @@ class SimulatedAutoscaler:
                 StepReplicas(service_id=service.id, service_version=service.version, step=step)
             )
         elif supply.unplaced and not supply.starting:
-            room = f"{supply.unplaced} of {supply.replicas} replicas find no node"
-            self._tell(service, f"{room}; the load needs {max(verdict.wanted, _needed(verdict))}")
+            unplaced = f"{supply.unplaced} of {supply.replicas} replicas find no node"
+            self._tell(
+                service, f"{unplaced}; the load needs {max(verdict.wanted, _needed(verdict))}"
+            )
         elif supply.replicas == verdict.max < (needed := _needed(verdict)):
             self._tell(service, f"stays at its maximum of {verdict.max}; the load needs {needed}")
 

@@ -9,8 +9,8 @@ from typing import Protocol
 
 from attrs import evolve, frozen
 
+from meshswarm.features.pools.decide.capacity import imagined, sample_of
 from meshswarm.features.pools.decide.provider_answers import ProviderAnswer, Verb, calls_due
-from meshswarm.features.pools.decide.room import imagined, sample_of
 from meshswarm.features.pools.decide.steps import decide_pool
 from meshswarm.forecast.clock import Clock
 from meshswarm.forecast.ideal import IdealManagers

@@ -169,7 +169,7 @@ class IncomingCalls:
             try:
                 async for chunk in chunks:
                     await credit.spend()
-                    await self._outlet.room()
+                    await self._outlet.writable()
                     self._outlet.post(Type.CHUNK, running.correlation, chunk.body, chunk.payloads)
             finally:
                 if isinstance(chunks, AsyncGenerator):

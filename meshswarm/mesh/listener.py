@@ -208,7 +208,7 @@ class Listener:
             user, claimed.incarnation, raw, frames, self._site.now()
         ):
             return None
-        self._make_room(user)
+        self._limit_connections(user)
         channel = Channel(
             self._site,
             standing,
@@ -299,7 +299,7 @@ class Listener:
         if not accepted.lanes:
             del self._accepted[claimed.node]
 
-    def _make_room(self, node: NodeId) -> None:
+    def _limit_connections(self, node: NodeId) -> None:
         channels = self._channels_of(node)
         if len(channels) >= self._site.limits.channels_per_peer:
             self._site.faults.note(DropCause.BUSY, node, "has too many connections")

@@ -97,7 +97,7 @@ class SendQueue:
         self._is_clear.clear()
         self._try_later()
 
-    async def room(self) -> None:
+    async def writable(self) -> None:
         """Wait until no message is waiting."""
         await self._is_clear.wait()
 

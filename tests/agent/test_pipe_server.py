@@ -81,11 +81,11 @@ async def test_output_and_exit_come_as_chunks_and_input_by_calls() -> None:
         assert Reply(True) == await at.put(b"late"), "its end is on the way already"
 
 
-async def test_input_that_finds_no_room_is_to_be_sent_again(
+async def test_input_that_finds_no_space_is_to_be_sent_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("meshswarm.agent.serving.pipe_server.ROOM_S", 0.0)
-    monkeypatch.setattr(FakePipe, "room", lambda _: asyncio.Event().wait())
+    monkeypatch.setattr("meshswarm.agent.serving.pipe_server.WRITABLE_S", 0.0)
+    monkeypatch.setattr(FakePipe, "writable", lambda _: asyncio.Event().wait())
     async with desk() as at, at.pipe():
         assert Reply(False) == await at.put(b"hello")
 

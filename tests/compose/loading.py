@@ -1,4 +1,5 @@
-"""How the tests of this room load a text: a project directory in memory, nothing from this host."""
+"""How the tests of this folder load a text: a project directory in memory, nothing from this
+host."""
 
 import textwrap
 from collections.abc import Mapping

@@ -34,11 +34,12 @@ def _follower(name, **changes):
     return service(name, network_service="db", depends_on=after, **CONTAINER, **changes)
 
 
-def _settled(source, web, others=(), *, room, is_silent=False):
-    """Let n2 have room for so many tasks of `web`, and count the live ones by node at the end."""
+def _settled(source, web, others=(), *, free_cpus, is_silent=False):
+    """Let n2 have capacity for so many tasks of `web`, and count the live ones by node at the
+    end."""
     world = World()
     tasks = [task(web, slot, source) for slot in range(1, web.spec.replicas + 1)]
-    nodes = [source, node("n2", cpus=room), node("n3", cpus=0.5)]
+    nodes = [source, node("n2", cpus=free_cpus), node("n3", cpus=0.5)]
     world.view = view(nodes, [web, *others], tasks)
     world.silent = {source.name: 900_000} if is_silent else {}
     world.settle()
@@ -47,12 +48,14 @@ def _settled(source, web, others=(), *, room, is_silent=False):
 
 
 @pytest.mark.parametrize("name", ["before", "yet-later"])
-@pytest.mark.parametrize(("replicas", "room"), [(3, 1), (300, 100)])
-def test_a_silent_node_keeps_what_fits_nowhere_else_beside_a_large_deploy(name, replicas, room):
+@pytest.mark.parametrize(("replicas", "free_cpus"), [(3, 1), (300, 100)])
+def test_a_silent_node_keeps_what_fits_nowhere_else_beside_a_large_deploy(
+    name, replicas, free_cpus
+):
     web = service("web", replicas=replicas, reservations=ONE_CPU)
     large = service(name, replicas=MAX_COMMANDS + 100)
-    places = _settled(N1, web, [large], room=room, is_silent=True)
-    assert {"id-n1": replicas - room, "id-n2": room} == places
+    places = _settled(N1, web, [large], free_cpus=free_cpus, is_silent=True)
+    assert {"id-n1": replicas - free_cpus, "id-n2": free_cpus} == places
 
 
 @pytest.mark.parametrize("name", ["before", "yet-later"])
@@ -60,15 +63,15 @@ def test_a_silent_node_keeps_what_fits_nowhere_else_beside_a_large_deploy(name, 
 def test_a_drained_node_keeps_what_fits_nowhere_else_beside_a_large_deploy(name, more):
     web = service("web", replicas=4, max_unavailable=3, reservations=ONE_CPU)
     large = service(name, replicas=MAX_COMMANDS + more)
-    places = _settled(evolve(N1, availability=Availability.DRAIN), web, [large], room=1)
+    places = _settled(evolve(N1, availability=Availability.DRAIN), web, [large], free_cpus=1)
     assert {"id-n1": 3, "id-n2": 1} == places
 
 
-@pytest.mark.parametrize("room", [100, 400, 600])
-def test_a_drain_that_fills_its_passes_moves_all_that_fits_and_no_more(room):
+@pytest.mark.parametrize("free_cpus", [100, 400, 600])
+def test_a_drain_that_fills_its_passes_moves_all_that_fits_and_no_more(free_cpus):
     web = service("web", replicas=600, max_unavailable=600, reservations=ONE_CPU)
-    places = _settled(evolve(N1, availability=Availability.DRAIN), web, room=room)
-    assert Counter({"id-n1": 600 - room, "id-n2": room}) == places
+    places = _settled(evolve(N1, availability=Availability.DRAIN), web, free_cpus=free_cpus)
+    assert Counter({"id-n1": 600 - free_cpus, "id-n2": free_cpus}) == places
 
 
 @pytest.mark.parametrize("priority", [0, 2])
@@ -152,7 +155,7 @@ def test_a_task_whose_followers_alone_overfill_a_pass_moves_only_if_it_fits(cpus
 
 @pytest.mark.parametrize("anchor_id", ["a-first", "z-last"])
 def test_a_task_whose_followers_overfill_a_pass_gets_its_successor_in_that_pass(anchor_id):
-    """Otherwise a command between two passes could take the successor's room."""
+    """Otherwise a command between two passes could take the successor's capacity."""
     dead, db = evolve(N1, state=NodeState.DOWN), service("db", reservations=ONE_CPU, **CONTAINER)
     agents = [_follower(f"a{i}") for i in range(FEW)]
     anchor = task(db, 1, dead, id=anchor_id)

@@ -1,4 +1,4 @@
-"""After a crash or a reboot a task gets its room back, whatever else waits for room."""
+"""After a crash or a reboot a task gets its capacity back, whatever else waits for capacity."""
 
 import pytest
 from attrs import evolve
@@ -10,7 +10,7 @@ from meshswarm.model.task import TaskState
 from meshswarm.reports.why import why
 from meshswarm.store.commands import UpdateNode
 from tests.control.rollouts.test_held_back import CONTAINER, EXPORTER, reserving
-from tests.control.standby.test_room_holds import _only_on, _two_nodes
+from tests.control.standby.test_capacity_holds import _only_on, _two_nodes
 from tests.support.builders import service_spec
 from tests.support.standby_world import A, B, StandbyWorld, stateful
 
@@ -62,7 +62,7 @@ def test_what_ran_runs_again(running, waiting, ending):
             world.change_leader()
 
 
-def test_the_room_of_a_task_that_stays_down_is_free_at_once():
+def test_the_capacity_of_a_task_that_stays_down_is_free_at_once():
     world, once = StandbyWorld(A), RestartPolicy(condition=RestartCondition.NONE)
     world.deploy(reserving(service_spec("db", restart=once), 5), WEB)
     world.deploy(reserving(WEB, 5))
@@ -79,7 +79,7 @@ def test_an_anchor_whose_release_fits_nowhere_restarts_on_a_full_node(ending):
     assert {"db", "exporter", "web"} == _end(world, *ending)
 
 
-def test_a_replica_restarts_if_only_another_replica_has_room_for_the_new_follower():
+def test_a_replica_restarts_if_only_another_replica_has_capacity_for_the_new_follower():
     filler = reserving(service_spec("filler"), 5)
     world = _two_nodes([filler], [])
     world.deploy(evolve(reserving(ANCHOR, 2), replicas=2))
@@ -90,7 +90,7 @@ def test_a_replica_restarts_if_only_another_replica_has_room_for_the_new_followe
 
 
 @pytest.mark.parametrize("step", [1, -1])
-def test_held_room_does_not_part_services_that_must_run_together(step):
+def test_held_capacity_does_not_part_services_that_must_run_together(step):
     beside = Placement(affinities=(Affinity(service="db"),))
     web = stateful("web", "data", standby=None, placement=beside)
     world = StandbyWorld(A, B)

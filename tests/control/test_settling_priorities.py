@@ -27,7 +27,7 @@ MAX_PASSES = 4
 class PatientWorld(ModelWorld):
     """A world in which further passes at the same instant may explain, and do nothing else.
 
-    Who of those that outrank others is promised the next room can depend on whom a pass, or the
+    Who of those that outrank others is promised the next capacity can depend on whom a pass, or the
     one before, has looked at first.
     """
 

@@ -73,7 +73,7 @@ async def hello(_: Request) -> Reply:
     return Reply("hello")
 
 
-async def test_answers_wait_for_room_and_keep_their_order() -> None:
+async def test_answers_wait_for_space_and_keep_their_order() -> None:
     async with rig() as it:
         it.site.calls.add("hello", hello, EVERYONE)
         it.state = Sent.BUSY

@@ -48,7 +48,7 @@ class Rig:
         assert int(self.pump.socket.get(zmq.EVENTS)) & zmq.POLLIN
 
     def answer(self) -> None:
-        """Send what finds room."""
+        """Send what finds space."""
         assert Sent.OK is self.pump.send([b"answer"])
 
     def _take(self, first: zmq.Frame, frames: list[bytes]) -> None:
@@ -104,7 +104,7 @@ async def test_a_message_whose_sign_a_send_within_a_turn_used_up_is_seen(
         await eventually(lambda: it.seen == [[b"hello"], [b"unnoticed"]])
 
 
-async def test_a_send_that_finds_no_room_loses_no_sign_either() -> None:
+async def test_a_send_that_finds_no_space_loses_no_sign_either() -> None:
     with rig() as it:
         await settled(it)
         while it.pump.send([b"answer"]) is Sent.OK:
@@ -142,7 +142,7 @@ async def test_a_sign_of_something_else_is_no_turn() -> None:
             pass
         while it.peer.poll(0):
             it.peer.recv(zmq.NOBLOCK)
-        # Now there is room, and the descriptor says that something is new.
+        # Now there is space, and the descriptor says that something is new.
         for _ in range(3):
             await asyncio.sleep(0)
         assert ([], []) == (it.turns, it.seen)

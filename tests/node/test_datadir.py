@@ -13,7 +13,7 @@ from meshswarm.node.datadir import DataDir
 
 
 @contextmanager
-def no_room() -> Iterator[None]:
+def no_space() -> Iterator[None]:
     """Nobody in this process can write a byte to a file."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard))
@@ -23,12 +23,12 @@ def no_room() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-def test_a_disk_without_room_is_told_in_words_and_taken_later(tmp_path: Path) -> None:
+def test_a_disk_without_space_is_told_in_words_and_taken_later(tmp_path: Path) -> None:
     path, cluster, node = tmp_path / "data", ClusterId("c"), NodeId("n")
     with DataDir.claim(path, cluster, node) as first:
         before = first.incarnation
     with (
-        no_room(),
+        no_space(),
         pytest.raises(Unavailable, match="cannot be written: File too large") as reported,
     ):
         DataDir.claim(path, cluster, node)

@@ -383,7 +383,7 @@ def test_a_setting_that_breaks_the_promise_ends_it_aloud(db):
 
 def test_an_absent_repository_costs_the_archive_and_then_gets_a_new_base(db):
     first = db.based()
-    db.sql("alter system set wal_keep_size = 0")  # as if the disk had no more room
+    db.sql("alter system set wal_keep_size = 0")  # as if the disk had no more space
     db.sql("select pg_reload_conf()")
     with repository_away(db):
         for statement in ("select pg_switch_wal()", "checkpoint") * 3:

@@ -160,9 +160,9 @@ def test_a_mistake_is_found(monkeypatch: pytest.MonkeyPatch, bite: Bite) -> None
 def test_every_mistake_has_its_bite() -> None:
     made = {
         mistake
-        for room in (clients, disks, elections, logs, losses, members, tasks)
-        for name, mistake in vars(room).items()
-        if getattr(mistake, "__module__", "") == room.__name__
+        for module in (clients, disks, elections, logs, losses, members, tasks)
+        for name, mistake in vars(module).items()
+        if getattr(mistake, "__module__", "") == module.__name__
         and mistake.__doc__
         and not name.startswith("_")
     }

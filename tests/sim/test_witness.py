@@ -144,7 +144,7 @@ def keeps_the_lead(patch):
 def hands_over_to_a_silent_server(patch):
     right = witness.successors
 
-    def successors(view, status, has_room):
+    def successors(view, status, has_space):
         peers = tuple(evolve(one, match=1, recent_active=True) for one in status.peers)
         return right(view, evolve(status, peers=peers), lambda _: True)
 

@@ -40,7 +40,7 @@ ONE_MORE_TASK = CreateTask(
 
 
 @pytest.mark.parametrize(
-    ("room", "limit", "command", "message"),
+    ("module", "limit", "command", "message"),
     [
         (agents, "MAX_NODES", ONE_MORE_NODE, "the cluster has 1 nodes, its limit"),
         (users, "MAX_SERVICES", PutService(spec=service_spec("db")), "the cluster has 1 services"),
@@ -54,9 +54,9 @@ ONE_MORE_TASK = CreateTask(
     ],
 )
 def test_one_more_is_refused(
-    room: object, limit: str, command: Command, message: str, monkeypatch: pytest.MonkeyPatch
+    module: object, limit: str, command: Command, message: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(room, limit, 1)
+    monkeypatch.setattr(module, limit, 1)
     applied = commit(BEFORE, command)
     assert isinstance(applied.outcome.error, Invalid)
     assert applied.outcome.error.message.startswith(message)

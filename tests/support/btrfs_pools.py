@@ -37,7 +37,7 @@ class Host:
             node_id=node, name=node, role=NodeRole.WORKER, cluster_id="c", incarnation=1
         )
         labels = {"team": "shop"}
-        made = BtrfsPool(AgentSettings(**settings), me, lambda _: labels, has_room, lambda: None)
+        made = BtrfsPool(AgentSettings(**settings), me, lambda _: labels, has_space, lambda: None)
         self.pools.append(made)
         return made
 
@@ -86,7 +86,7 @@ class Host:
         sh("rm", "-rf", str(self.folder))
 
 
-async def has_room(what, size_bytes):
+async def has_space(what, size_bytes):
     assert size_bytes >= 0, what
 
 

@@ -49,7 +49,7 @@ def check_standbys(facts: ClusterFacts) -> Iterator[Finding]:
     return chain(_only("standby", facts.view, facts.now_ms), copies)
 
 
-def check_room(facts: ClusterFacts) -> Iterator[Finding]:
+def check_disk_space(facts: ClusterFacts) -> Iterator[Finding]:
     """Judge the free space on the nodes' disks."""
     view = build_view(View(), nodes=facts.nodes or ())
     return chain(_only("disk", view), check_free_space(facts))

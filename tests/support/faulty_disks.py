@@ -50,7 +50,7 @@ class FaultyDisk:
         self._works.clear()
 
     def fill(self) -> None:
-        """From now on there is no room for another commit."""
+        """From now on there is no space for another commit."""
         self._is_full = True
 
     def break_(self) -> None:
@@ -58,6 +58,6 @@ class FaultyDisk:
         self._is_broken = True
 
     def heal(self) -> None:
-        """As new: what hangs goes on, what is full has room."""
+        """As new: what hangs goes on, what is full has space."""
         self._is_broken = self._is_full = False
         self._works.set()

@@ -148,7 +148,8 @@ def deploying_s() -> tuple[float, float, int]:
 
 
 def preempting_s() -> tuple[float, float]:
-    """How long the pass takes that makes room for 100 tasks on a full cluster of 1,000 nodes."""
+    """How long the pass takes that frees capacity for 100 tasks on a full cluster of 1,000
+    nodes."""
     whole = {"reservations": Resources(nano_cpus=64_000_000_000)}
     lesser = service("lesser", replicas=1_000, **whole)
     full = running(cluster(nodes(1_000), [lesser], waiting=True))

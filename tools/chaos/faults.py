@@ -212,36 +212,36 @@ async def loss(chance: Chance) -> Begun | None:
 
 async def diskfull(chance: Chance) -> Begun | None:
     """The disks of one, a majority or all are full: to the last byte, or nearly."""
-    room = chance.dice.choice([0, 0, MIN_FREE_BYTES // 2])
-    return fill_these(chance.arena, chance.some(), room)
+    left_bytes = chance.dice.choice([0, 0, MIN_FREE_BYTES // 2])
+    return fill_these(chance.arena, chance.some(), left_bytes)
 
 
-def fill_these(arena: Arena, names: Sequence[str], room_bytes: int) -> Begun | None:
-    """Leave only so much room on the disks of these managers."""
+def fill_these(arena: Arena, names: Sequence[str], left_bytes: int) -> Begun | None:
+    """Leave only so much space on the disks of these managers."""
     victims = take(arena, names)
     for victim in victims:
-        fill(victim.data, room_bytes)
+        fill(victim.data, left_bytes)
 
     def end() -> None:
         for victim in victims:
             (victim.data / BALLAST).unlink()
         arena.hit.difference_update(names)
 
-    left = "to the last byte" if room_bytes == 0 else f"but for {room_bytes >> 20} MiB"
+    left = "to the last byte" if left_bytes == 0 else f"but for {left_bytes >> 20} MiB"
     return Begun(words=f"disk full {left} {_list(names)}", end=end) if victims else None
 
 
-def fill(directory: Path, room_bytes: int) -> None:
-    """Write a file there until no more than so much room is left."""
+def fill(directory: Path, left_bytes: int) -> None:
+    """Write a file there until no more than so much space is left."""
     with (directory / BALLAST).open("wb", buffering=0) as ballast:
         disk = os.statvfs(directory)
-        most = disk.f_bavail * disk.f_frsize - room_bytes - ALMOST
+        most = disk.f_bavail * disk.f_frsize - left_bytes - ALMOST
         if most > 0:
             os.posix_fallocate(ballast.fileno(), 0, most)
             ballast.seek(most)
         while True:
             disk = os.statvfs(directory)
-            wanted = min(BLOCK, disk.f_bavail * disk.f_frsize - room_bytes)
+            wanted = min(BLOCK, disk.f_bavail * disk.f_frsize - left_bytes)
             if wanted <= 0:
                 return
             try:
@@ -272,7 +272,7 @@ async def rot(chance: Chance) -> Begun | None:
     if not files:
         return begun
     file = chance.dice.choice(files)
-    # Not in the room that is kept for commits to come: nothing is there to be lost.
+    # Not in the space that is kept for commits to come: nothing is there to be lost.
     count, size = chance.dice.choice([1, 16, 512]), len(file.read_bytes().rstrip(b"\0"))
     at = chance.dice.randrange(size)
     with file.open("r+b") as out:

@@ -37,7 +37,7 @@ WEIGHT_EVERY_S = 0.2
 HEALED_S = 20.0
 """After healing, each manager must acknowledge a write within this time."""
 
-NO_ROOM_TO_START = re.compile("the data directory cannot be written: No space left")
+NO_SPACE_TO_START = re.compile("the data directory cannot be written: No space left")
 CHANGEABLE = (sys.executable, "-m", "tools.chaos.changeable")
 BROKEN_WORDS = re.compile(r"Traceback|AssertionError|consensus failed|never retrieved")
 
@@ -355,7 +355,7 @@ def _read_back(arena: Arena, view: View) -> list[Operation]:
 
 def _was_full(exit_: Exit) -> bool:
     """Whether a manager did not start because its disk was full; one that runs waits it out."""
-    return exit_.code == 7 and NO_ROOM_TO_START.search(exit_.last_words) is not None
+    return exit_.code == 7 and NO_SPACE_TO_START.search(exit_.last_words) is not None
 
 
 def _reported(exit_: Exit) -> str:

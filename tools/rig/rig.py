@@ -284,7 +284,7 @@ class Rig:
     # --- disks ------------------------------------------------------------------------------------
 
     def disk(self, host: str, size_bytes: int) -> Path:
-        """A new disk of the host with so much room, in memory: where it is mounted."""
+        """A new disk of the host with so much space, in memory: where it is mounted."""
         where = self._new_mount_point(host)
         _run("mount", "-t", "tmpfs", "-o", f"size={size_bytes},mode=0700", self.name, str(where))
         return where

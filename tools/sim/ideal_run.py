@@ -49,7 +49,8 @@ CALMS_MS = (None, None, 1_000, 10_000)
 """How long a node must be ready before leaders move tasks to it unasked; None: they never do."""
 
 DRAINABLE = 2
-"""The number of nodes that users may drain and that may stay down. The others always have room."""
+"""The number of nodes that users may drain and that may stay down. The others always have
+capacity."""
 
 DEAD_SHARE = 0.3
 """The share of these nodes that stay down after the faults."""

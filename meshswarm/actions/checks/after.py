@@ -14,7 +14,7 @@ from meshswarm.actions.checks.network_warnings import (
 from meshswarm.actions.checks.ties import warn_of_apart
 from meshswarm.actions.events import Tell, note, warn, warning
 from meshswarm.control.standby.candidates import takers_of
-from meshswarm.control.standby.room import lack_after_loss, lack_everywhere
+from meshswarm.control.standby.capacity import lack_after_loss, lack_everywhere
 from meshswarm.model.network import Port
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import VolumeGroup

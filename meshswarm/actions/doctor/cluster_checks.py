@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from meshswarm.actions.doctor.finding import Finding, error, findings_of, ok, warning
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts, HostReading
-from meshswarm.actions.doctor.host_checks import ROOM_BYTES, of_error
+from meshswarm.actions.doctor.host_checks import ENOUGH_FREE_BYTES, of_error
 from meshswarm.answers import LOCKED, leader_of
 from meshswarm.calls.attempts import denied
 from meshswarm.errors import KeyRefused
@@ -115,10 +115,16 @@ def check_free_space(facts: ClusterFacts) -> Iterator[Finding]:
         for answer in facts.answers
         if answer.status is not None and answer.status.raft_state != LOCKED
     }
-    known = {name: room for name, room in free.items() if room is not None and name not in low}
-    full = {name: room for name, room in known.items() if room < ROOM_BYTES}
-    for name, room in full.items():
-        what = f"only {size(room)} are free on {name}"
+    known = {
+        name: free_bytes
+        for name, free_bytes in free.items()
+        if free_bytes is not None and name not in low
+    }
+    full = {
+        name: free_bytes for name, free_bytes in known.items() if free_bytes < ENOUGH_FREE_BYTES
+    }
+    for name, free_bytes in full.items():
+        what = f"only {size(free_bytes)} are free on {name}"
         yield warning("disk", what, name, "docker image prune")
     if known and not full and not low:
         least = size(min(known.values()))

@@ -26,7 +26,7 @@ from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.problem import run
 from meshswarm.reports.problems.setup import of_sync
 
-ROOM_BYTES = 1 << 30
+ENOUGH_FREE_BYTES = 1 << 30
 """With less free space than this on the disk of the data directory, a warning is due."""
 
 FREE_FILES = 1_000
@@ -139,7 +139,7 @@ def check_disk(disk: DiskFacts | NoAnswer, node: NodeFacts | None) -> Iterator[F
     if disk.problem:
         yield error("disk", disk.problem, where, f"ls -ld {where}")
         return
-    yield _check_room(disk, where, node)
+    yield _check_disk_space(disk, where, node)
     if disk.is_in_memory and node is not None and node.is_manager:
         yield warning(
             "disk",
@@ -151,7 +151,7 @@ def check_disk(disk: DiskFacts | NoAnswer, node: NodeFacts | None) -> Iterator[F
         yield _check_latency(median(disk.sync_ms), node, where)
 
 
-def _check_room(disk: DiskFacts, where: str, node: NodeFacts | None) -> Finding:
+def _check_disk_space(disk: DiskFacts, where: str, node: NodeFacts | None) -> Finding:
     free, hint = size(disk.free_bytes), "docker image prune"
     minimum = node.min_free_bytes if node is not None and node.is_manager else 0
     if disk.free_bytes < max(minimum, 1):
@@ -159,7 +159,7 @@ def _check_room(disk: DiskFacts, where: str, node: NodeFacts | None) -> Finding:
     if disk.free_files is not None and disk.free_files < FREE_FILES:
         what = f"only {disk.free_files} more files fit on the disk"
         return warning("disk", what, where, f"df -i {where}")
-    if disk.free_bytes < ROOM_BYTES:
+    if disk.free_bytes < ENOUGH_FREE_BYTES:
         return warning("disk", f"only {free} are free", where, hint)
     return ok("disk", f"{free} are free", where)
 

@@ -168,7 +168,7 @@ class Delivery:
         self, local: Blobs, target: Target, link: NodeLink, blob: Blob, offset: int
     ) -> None:
         """Send a blob until it ends or the node wants another offset."""
-        room, count = asyncio.Semaphore(IN_FLIGHT), 1
+        in_flight, count = asyncio.Semaphore(IN_FLIGHT), 1
         stops: list[MeshswarmError | None] = []
 
         async def put(at: int, pieces: Sequence[bytes]) -> None:
@@ -180,12 +180,12 @@ class Delivery:
             except MeshswarmError as error:
                 stops.append(error)
             count = PIECES if time.monotonic() - began_s < QUICK_S else 1
-            room.release()
+            in_flight.release()
 
         pieces = await local.read(blob, offset, count)
         async with asyncio.TaskGroup() as group:
             while pieces:
-                await room.acquire()
+                await in_flight.acquire()
                 if stops:
                     break
                 group.create_task(put(offset, pieces), name="image upload")

@@ -159,11 +159,11 @@ class _Reader:
         # Kept logs are opened only when the output has reached their time, so they need no buffer.
         waiting = [one for one in readable if one.id in self._kept and not request.follow]
         readable = [one for one in readable if one.id not in self._kept or request.follow]
-        room = TASKS_MAX - len(self._readers)
-        if len(readable) > room:
-            some = f"the newest {room} of {len(readable)} tasks"
+        readers_left = TASKS_MAX - len(self._readers)
+        if len(readable) > readers_left:
+            some = f"the newest {readers_left} of {len(readable)} tasks"
             self._tell(warning(f"printing only {some}; name a task to see its output"))
-        for task in (*waiting, *(readable[-room:] if room else [])):
+        for task in (*waiting, *(readable[-readers_left:] if readers_left else [])):
             self._readers.join(task.id)
             group.create_task(
                 self._read(task, request.tail if is_first else None), name=f"logs of {task.id}"

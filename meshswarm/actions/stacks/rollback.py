@@ -75,7 +75,7 @@ class PlannedRollback:
     """The sentence that says which services would start without their earlier data."""
 
 
-def _check_room(view: View, rows: list[VolumeGroup], spec: StackSpec) -> None:
+def _check_capacity(view: View, rows: list[VolumeGroup], spec: StackSpec) -> None:
     """Raise `Conflict` if the tasks that a restore of these groups stops could not start again."""
     for row in (row for row in rows if row.primary in view.nodes):
         if lack := lack_for_stack(view, rows, spec, row.primary):
@@ -134,7 +134,7 @@ async def plan_rollback(
     spec = restored_spec(view, target, with_data=with_data)
     async with rights_first(client, command):
         data = snapshots_for(view, spec, target.number) if with_data else []
-        _check_room(view, [row for row, _ in data], spec)
+        _check_capacity(view, [row for row, _ in data], spec)
         before.check_stack(view, spec, tell)
     said = f" ({target.note.message})" if target.note.message and not target.restores else ""
     origin = f"from stack revision {latest} to" if latest else "to stack revision"

@@ -13,8 +13,8 @@ from meshswarm.actions.waiting.slots import Goal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, views, wait
 from meshswarm.client import Client
 from meshswarm.control.standby.candidates import can_own, is_open, takers_of
+from meshswarm.control.standby.capacity import lack_of_capacity, lack_on_primary
 from meshswarm.control.standby.prospects import prospect_of
-from meshswarm.control.standby.room import lack_of_room, lack_on_primary
 from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.standby.wanted import leaders_in
 from meshswarm.control.volumes.host_volumes import is_lost
@@ -197,7 +197,7 @@ def _check_target(view: View, row: VolumeGroup, target: Node, cannot: str, *, fo
         raise Conflict(f"{cannot}: {against}")
     if against := why_cannot_start(view, row, target.id):
         raise Conflict(f"{cannot}: {against}", hint=f"{target.name} checks again within a minute")
-    if lack := lack_of_room(view, row, target.id):
+    if lack := lack_of_capacity(view, row, target.id):
         raise Conflict(f"{cannot}: {lack}", hint=f"meshswarm node ps {target.name}")
     if row.policy.streams and target.id != row.stream.sync:
         _check_streaming(view, row, target, cannot)
@@ -258,7 +258,7 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
     kept = (
         f"{primary} no longer has them" if row.is_gone else f"if {primary} returns, it retains them"
     )
-    if lack := lack_of_room(view, row, node_id):
+    if lack := lack_of_capacity(view, row, node_id):
         kept += f"; {lack}, so the tasks wait for capacity"
     if against := why_cannot_start(view, row, node_id):
         kept += f"; {against}"

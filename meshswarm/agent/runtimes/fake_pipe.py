@@ -35,7 +35,7 @@ class FakePipe:
         data = self._waiting.popleft()
         return Piece("stdout", data) if data else None
 
-    async def room(self) -> None:
+    async def writable(self) -> None:
         """Return at once, since the pipe is never full."""
 
     def put(self, data: bytes) -> None:

@@ -97,7 +97,7 @@ class Pipe(Protocol):
         """Return the next output; None once there is no more."""
         ...
 
-    async def room(self) -> None:
+    async def writable(self) -> None:
         """Wait until more input may be put."""
         ...
 

@@ -55,7 +55,7 @@ class PortPipe:
             return None
         return Piece("stdout", data) if data else None
 
-    async def room(self) -> None:
+    async def writable(self) -> None:
         """Wait until the task has read enough input."""
         with suppress(OSError):  # `read` reports a broken connection
             await self._writer.drain()

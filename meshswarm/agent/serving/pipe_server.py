@@ -25,7 +25,7 @@ INPUT = "task.pipe.input"
 MAX_PIPES = 32
 """How many pipes may be open on this node at once; further ones are refused as busy."""
 
-ROOM_S = 5.0
+WRITABLE_S = 5.0
 """How long input waits for a command that does not read. After that the sender must send it
 again."""
 
@@ -95,8 +95,8 @@ class PipeServer:
         if size is not None:
             await pipe.resize(_window(size))
         try:
-            async with asyncio.timeout(ROOM_S):
-                await pipe.room()
+            async with asyncio.timeout(WRITABLE_S):
+                await pipe.writable()
         except TimeoutError:
             return Reply(False)
         if self._open.get(key) is pipe:  # it may have ended meanwhile

@@ -154,7 +154,7 @@ class VolumeData:
         folder = await self._folder(name)
         return None if folder is None else await self._call(folders.size_of, folder)
 
-    async def room(self) -> int | None:
+    async def free_bytes(self) -> int | None:
         """Return the free bytes for volumes; None if only the engine can reach their folder."""
         await self._engine()
         return (await self._call(shutil.disk_usage, self._root)).free if self._root else None

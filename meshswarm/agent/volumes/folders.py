@@ -94,7 +94,7 @@ def require_paths(folder: Path, paths: Sequence[str]) -> None:
         raise Conflict(f"this copy has no file or folder {min(missing)}")
 
 
-def room_to_graft(folder: Path, source: Path, paths: Sequence[str]) -> int:
+def bytes_to_graft(folder: Path, source: Path, paths: Sequence[str]) -> int:
     """Return the bytes for the new and the old files. Raises `Conflict` if the new don't fit."""
     new, old = (sum(_usage(str(top / one)) for one in paths) for top in (source, folder))
     if new > shutil.disk_usage(folder).free:

@@ -106,7 +106,7 @@ def has_changed(path: Path, since_ns: int, skipped: Sequence[str] = ()) -> bool:
     return bool(found.stdout or found.returncode)  # it fails if a file vanishes
 
 
-def require_room(folder: Path, what: str, size_bytes: int) -> None:
+def require_space(folder: Path, what: str, size_bytes: int) -> None:
     """Raise `Conflict` unless the bytes fit into the folder, and leave some space there."""
     folder.mkdir(parents=True, exist_ok=True)
     disk = shutil.disk_usage(folder)

@@ -110,7 +110,7 @@ class Dashboard:
         }
         return not subject.name or subject.name in names[subject.kind]
 
-    def check_room(self) -> None:
+    def check_page_limit(self) -> None:
         """Raise `Unavailable` if no further page may be opened."""
         if self._browsers >= MAX_BROWSERS:
             raise Unavailable(

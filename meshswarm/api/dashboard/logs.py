@@ -122,8 +122,8 @@ class Logs:
                 await wait_at_most(LOOK_S if self._feeds else None, self._opened.wait())
 
     def _is_due(self, feed: _Feed, view: View) -> bool:
-        has_room = feed.is_refused and self._reading + MAX_TASKS <= MAX_READERS
-        return has_room or feed.looked_at is not view.tasks
+        may_read_more = feed.is_refused and self._reading + MAX_TASKS <= MAX_READERS
+        return may_read_more or feed.looked_at is not view.tasks
 
     def _follow(self, group: asyncio.TaskGroup, feed: _Feed, view: View, tasks: list[Task]) -> None:
         """Make these the tasks that the feed reads, if the manager has the capacity for them."""

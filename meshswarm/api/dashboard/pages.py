@@ -38,7 +38,7 @@ _BELOW = {
 def _dashboard(request: Request) -> Dashboard:
     """Return the manager's dashboard, if it has the capacity for another page."""
     dashboard: Dashboard = request.app.state.dashboard
-    dashboard.check_room()
+    dashboard.check_page_limit()
     return dashboard
 
 

@@ -181,16 +181,19 @@ class Screen:
         example = self._example or replicated_service(self.view)
         hints = [Text(f"  {line}") for line in try_next(example, self._lost(), self._load)]
         hints = [Text("in another terminal:", style="bold"), *hints, Text("")]
-        room = height - len(nodes.rows) - 7  # title, 2 headings, 2 blank lines, last line, cursor
-        addresses = self._addresses()[: max(0, min(ADDRESSES_MAX, room - EVENTS_MIN))]
-        addresses += self.entrances[: max(0, room - len(addresses) - EVENTS_MIN)]
-        room -= len(addresses)
-        if room < len(services.rows) + EVENTS_MIN + 1 + len(hints):
+        # title, 2 headings, 2 blank lines, last line, cursor
+        lines_left = height - len(nodes.rows) - 7
+        addresses = self._addresses()[: max(0, min(ADDRESSES_MAX, lines_left - EVENTS_MIN))]
+        addresses += self.entrances[: max(0, lines_left - len(addresses) - EVENTS_MIN)]
+        lines_left -= len(addresses)
+        if lines_left < len(services.rows) + EVENTS_MIN + 1 + len(hints):
             hints = []
-        shown = min(len(services.rows), max(1, room - EVENTS_MIN - 1 - len(hints)))
+        shown = min(len(services.rows), max(1, lines_left - EVENTS_MIN - 1 - len(hints)))
         left = len(services.rows) - shown
-        room -= shown + len(hints) + (1 if left else 0) + 1
-        events = list(self._events)[-max(0, min(room, EVENTS_MAX)) :] if room > 0 else []
+        lines_left -= shown + len(hints) + (1 if left else 0) + 1
+        events = (
+            list(self._events)[-max(0, min(lines_left, EVENTS_MAX)) :] if lines_left > 0 else []
+        )
         lines: list[RenderableType] = [
             Text(f"meshswarm dev in {self._layout.root}", style="bold"),
             _without_notes(nodes),

@@ -11,7 +11,7 @@ lazy from meshswarm.reports.event_history import Event
 NAME_MAX = 32
 """A longer name moves its text to the right."""
 
-ROOMY = 120
+WIDE = 120
 """From this width on, lines also contain the kind of the object."""
 
 
@@ -34,7 +34,7 @@ class EventLines:
     def _line(self, event: Event) -> Text:
         moment = _moment(event.at_ms)
         time = moment.strftime("%Y-%m-%d %H:%M:%SZ" if self._has_dates else "%H:%M:%SZ")
-        kind = f"{event.kind:8}  " if self._width >= ROOMY else ""
+        kind = f"{event.kind:8}  " if self._width >= WIDE else ""
         begin = f"{time}  {kind}{event.name:{self._names}}  "
         text = Text(hanging(begin, event.words, self._width))
         text.stylize("dim", 0, len(time))

@@ -195,8 +195,8 @@ async def _sees_pools(client: Client) -> bool:
 
 def _show(options: Options, view: View, question: Question) -> None:
     found = forecast(view, question, now_ms())
-    lacks_room = any(down.refusals for one in found.services for down in one.down)
-    if lacks_room and not view.node_pools and not ask(options, _sees_pools):
+    lacks_capacity = any(down.refusals for one in found.services for down in one.down)
+    if lacks_capacity and not view.node_pools and not ask(options, _sees_pools):
         _say(options, ["warning: only admins see pools, so this forecast adds no nodes"])
     match options.format:
         case Format.JSON | Format.YAML:

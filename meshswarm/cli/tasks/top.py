@@ -218,10 +218,10 @@ async def measured(
 def drawn(looked: Usage, height: int, interval_s: float) -> RenderableType:
     """Return the screen: nodes and services, and as many tasks as fit."""
 
-    room = max(3, height - ROWS_SPARE - len(looked.nodes.rows))
-    services = evolve(looked.services, rows=looked.services.rows[: max(1, room // 2)])
-    room = max(1, room - len(services.rows))
-    tasks = evolve(looked.tasks, rows=looked.tasks.rows[:room])
+    lines_left = max(3, height - ROWS_SPARE - len(looked.nodes.rows))
+    services = evolve(looked.services, rows=looked.services.rows[: max(1, lines_left // 2)])
+    lines_left = max(1, lines_left - len(services.rows))
+    tasks = evolve(looked.tasks, rows=looked.tasks.rows[:lines_left])
     parts: list[RenderableType] = [
         Text(
             f"meshswarm top: {count(len(looked.nodes.rows), 'node')}, "

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 from attrs import Factory, frozen
 
 from meshswarm.control.nodes.liveness import Liveness
+from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId
 
 MAX_NODES = 20_000
@@ -25,6 +26,7 @@ MOVING_S = 2.0
 silence counts from then on."""
 
 
+@stored_as(has_space="has_room")
 @frozen(kw_only=True)
 class HeardReport:
     """The report of one manager to the others about the nodes that it hears."""
@@ -33,7 +35,7 @@ class HeardReport:
     """The time since this manager last heard each node directly."""
     sessions: Mapping[NodeId, int]
     """The nodes that have their session with this manager, with their incarnations."""
-    has_room: bool = True
+    has_space: bool = True
     """Whether the manager's disk has space for more of the log."""
     doubts_ms: Mapping[NodeId, int] = Factory(dict)
     """For each node to which a connection broke, the time since then."""
@@ -53,7 +55,7 @@ class LastHeard:
         self._indirect: dict[NodeId, float] = {}
         self._served_by: dict[NodeId, NodeId] = {}
         self._incarnations: dict[NodeId, int] = {}
-        self._with_room: set[NodeId] = set()
+        self._with_space: set[NodeId] = set()
         self._doubts: dict[NodeId, float] = {}
 
     def note(self, node_id: NodeId, now: float) -> None:
@@ -71,7 +73,7 @@ class LastHeard:
         sessions: Mapping[NodeId, int],
         now: float,
         *,
-        has_room: bool = True,
+        has_space: bool = True,
         sequence: int = 0,
         wall_ms: int | None = None,
     ) -> HeardReport:
@@ -82,7 +84,7 @@ class LastHeard:
                 node_id: int(1_000 * (now - at)) for node_id, at in sorted(self._direct.items())
             },
             sessions=dict(sessions),
-            has_room=has_room,
+            has_space=has_space,
             doubts_ms={n: int(1_000 * (now - at)) for n, at in sorted(self._doubts.items())},
             sequence=sequence,
             wall_ms=wall_ms,
@@ -96,19 +98,19 @@ class LastHeard:
         for node_id, age_ms in list(report.doubts_ms.items())[:MAX_NODES]:
             at = now - max(0, age_ms) / 1_000
             self._doubts[node_id] = max(at, self._doubts.get(node_id, at))
-        if report.has_room:
-            self._with_room.add(manager)
+        if report.has_space:
+            self._with_space.add(manager)
         else:
-            self._with_room.discard(manager)
+            self._with_space.discard(manager)
         served = {n: m for n, m in self._served_by.items() if m != manager}
         sessions = dict(list(report.sessions.items())[:MAX_NODES])
         self._served_by = served | dict.fromkeys(sessions, manager)
         for node_id, incarnation in sessions.items():
             self._incarnations[node_id] = max(incarnation, self._incarnations.get(node_id, 0))
 
-    def has_room(self, manager: NodeId) -> bool:
+    def has_space(self, manager: NodeId) -> bool:
         """Return whether the other manager's disk had space at its last report."""
-        return manager in self._with_room
+        return manager in self._with_space
 
     def server_of(self, node_id: NodeId) -> NodeId | None:
         """Return the other manager that serves this node's session, by its last report."""

@@ -175,10 +175,10 @@ class AgentSessions:
         """Report to these managers whom this one has heard."""
         now = self._awake_s()
         sequence = self._vouching.reporting(_loop_ms())
-        has_room, wall_ms = self._driver.has_room, self._proposals.host_time_ms()
+        has_space, wall_ms = self._driver.has_space, self._proposals.host_time_ms()
         report = codec.unstructure(
             self._heard.report(
-                self._serving, now, has_room=has_room, sequence=sequence, wall_ms=wall_ms
+                self._serving, now, has_space=has_space, sequence=sequence, wall_ms=wall_ms
             )
         )
         for peer in peers:

@@ -63,13 +63,13 @@ class Driver:
         call: Call,
         cluster_id: ClusterId,
         snapshot: Stored | None,
-        has_room: Callable[[NodeId], bool],
+        has_space: Callable[[NodeId], bool],
     ) -> None:
         self.core = core
         self.feed = feed
         self.metrics = DriverMetrics()
         say = log.warning, log.error
-        self.fitness = LeaderFitness(core, journal.disk, settings, has_room, *say)
+        self.fitness = LeaderFitness(core, journal.disk, settings, has_space, *say)
         self.state_hash = RollingHash(
             feed.view, window=settings.state_window, state_every_ms=settings.state_every_ms
         )
@@ -324,7 +324,7 @@ class Driver:
         return position
 
     @property
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """Whether this manager's disk has space for more of the log."""
         return not self._journal.disk.low_space
 

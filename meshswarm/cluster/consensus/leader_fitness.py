@@ -49,7 +49,7 @@ class LeaderFitness:
         core: RaftCore,
         disk: Watched,
         settings: ClusterSettings,
-        has_room: Callable[[NodeId], bool],
+        has_space: Callable[[NodeId], bool],
         warn: Callable[[str], None],
         complain: Callable[[str], None],
     ) -> None:
@@ -61,7 +61,7 @@ class LeaderFitness:
         self._disk_limit_s = max(election_s, DISK_STALL_MIN_S)
         # After twice the election timeout, the timeouts of all followers have passed.
         self._loop_limit_s = max(2 * election_s, LOOP_STALL_MIN_S)
-        self._has_room = has_room
+        self._has_space = has_space
         self._warn, self._complain = warn, complain
         self._warned = False
 
@@ -120,7 +120,7 @@ class LeaderFitness:
             if peer.recent_active
             and not peer.recovering
             and peer.id in status.conf.voters
-            and self._has_room(peer.id)
+            and self._has_space(peer.id)
         ]
         preferred = [peer for peer in able if peer.id not in status.last_choices]
         best = max(preferred or able, key=lambda peer: peer.match, default=None)

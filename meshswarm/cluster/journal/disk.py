@@ -185,7 +185,7 @@ class DiskWatch:
                 hint="free space on that disk; `[store] min_free_bytes` sets what is needed",
             )
 
-    def has_room(self, size: int) -> bool:
+    def has_space(self, size: int) -> bool:
         """Return whether enough space for proposals is left after a file of `size` bytes."""
         return self.free_bytes >= size + self._min_free_bytes
 

@@ -41,7 +41,7 @@ RESENT_S = 0.15
 200 ms before it repeats a single one."""
 
 
-def successors(view: View, status: RaftStatus, has_room: Callable[[NodeId], bool]) -> list[NodeId]:
+def successors(view: View, status: RaftStatus, has_space: Callable[[NodeId], bool]) -> list[NodeId]:
     """Return the servers that could take leadership from a witness now, the best one first.
 
     A server that leaves the managers, or lacks disk space, would only hand leadership back.
@@ -54,14 +54,14 @@ def successors(view: View, status: RaftStatus, has_room: Callable[[NodeId], bool
         answers = peer.match > 0 and peer.recent_active and not peer.recovering
         if node is None or node.is_witness or peer.id not in status.conf.voters:
             continue
-        if stays and answers and has_room(peer.id):
+        if stays and answers and has_space(peer.id):
             is_unwell = node.conditions or node.is_shutting_down or node.state is NodeState.UNSTABLE
             ranks[peer.id] = (bool(is_unwell or node.restart_ms), -peer.match)
     return sorted(ranks, key=ranks.__getitem__)
 
 
 async def hand_over_at_once(
-    driver: Driver, proposals: Proposals, has_room: Callable[[NodeId], bool]
+    driver: Driver, proposals: Proposals, has_space: Callable[[NodeId], bool]
 ) -> None:
     """Transfer leadership to a server whenever this witness has it, until cancelled."""
     has_changed = asyncio.Event()
@@ -70,7 +70,7 @@ async def hand_over_at_once(
         has_changed.clear()
         failures = 0
         while driver.core.leads:
-            if not (able := successors(driver.feed.view, driver.core.status(), has_room)):
+            if not (able := successors(driver.feed.view, driver.core.status(), has_space)):
                 await asyncio.sleep(LOOK_S)
                 continue
             try:

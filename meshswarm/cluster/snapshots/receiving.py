@@ -163,13 +163,13 @@ class Receiving:
         cluster_id: ClusterId,
         *,
         install: Install,
-        has_room: Callable[[int], bool],
+        has_space: Callable[[int], bool],
     ) -> None:
         self._core = core
         self._place = place
         self._cluster_id = cluster_id
         self._install = install
-        self._has_room = has_room
+        self._has_space = has_space
         self._thread = ThreadPoolExecutor(1, "snapshots-in")
         self._turn = asyncio.Lock()
         self._waiting = 0
@@ -217,7 +217,7 @@ class Receiving:
     async def _begin(self, stored: Stored) -> None:
         """Start to receive another snapshot, and drop the received part of the last one."""
         await self._drop()
-        if not self._has_room(stored.size):
+        if not self._has_space(stored.size):
             raise Unavailable(f"the disk has no space for a snapshot of {stored.size} bytes")
         # Set this first: the waiting call may be cancelled while the thread opens the file.
         self._incoming = incoming = Incoming(self._place, self._cluster_id, stored, self._installed)

@@ -71,7 +71,7 @@ class Snapshots:
             want_fresh=self._is_due.set,
         )
         self._receiving = Receiving(
-            core, journal, cluster_id, install=install, has_room=journal.disk.has_room
+            core, journal, cluster_id, install=install, has_space=journal.disk.has_space
         )
 
     async def run(self, tasks: asyncio.TaskGroup) -> None:

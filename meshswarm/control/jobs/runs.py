@@ -93,27 +93,27 @@ def _run_tasks(state: PassState, service: Service, run: Run) -> list[CreateTask]
         write_run(state, run)
     if run.phase is RunPhase.FAILED:
         _stop(state, tally.open)
-        _stop(state, state.slots_of(service.id).first_under_way(state.room + 1))
+        _stop(state, state.slots_of(service.id).first_under_way(state.commands_left + 1))
     return [] if run.phase.is_over else _fill(state, service, tally)
 
 
 def _fill(state: PassState, service: Service, tally: Tally) -> list[CreateTask]:
     """Continue the open slots; return the new tasks that still need a node."""
-    room = service.spec.max_concurrent or tally.all_open
-    room -= tally.more.under_way + sum(_is_under_way(slot) for slot in tally.open)
+    may_start = service.spec.max_concurrent or tally.all_open
+    may_start -= tally.more.under_way + sum(_is_under_way(slot) for slot in tally.open)
     drafts: list[CreateTask] = []
     held = unmet(state.view, service)
     for slot in tally.open:
-        if len(drafts) > state.room:
+        if len(drafts) > state.commands_left:
             break  # The pass is full once these are placed; the next pass does the rest.
         is_new = not _is_under_way(slot)
-        if is_new and (room <= 0 or (held is not None and not _was_begun(slot, service))):
+        if is_new and (may_start <= 0 or (held is not None and not _was_begun(slot, service))):
             continue
         if _leave_drained_node(state, slot):
             continue
         made = keep(state, service, slot)
         if made is not None:
-            room -= is_new
+            may_start -= is_new
             drafts.append(made)
     for made in drafts:
         if made.node_id is not None:
@@ -153,7 +153,7 @@ def why_failed(view: View, service: Service, slot: Slot) -> str | None:
 
 
 def _remove_earlier_runs(state: PassState, service: Service) -> None:
-    slots = state.slots_of(service.id).superseded(state.room + 1)
+    slots = state.slots_of(service.id).superseded(state.commands_left + 1)
     old = (task for slot in slots for task in slot.tasks if task.revision != service.revision)
     remove(state, slots_of(old))
 
@@ -165,7 +165,9 @@ def _tally(state: PassState, service: Service) -> Tally:
         wanted, unwanted = slots_by_node(state, service, known.everyone())
         remove(state, unwanted)
         return tally_of(state.view, service, wanted)
-    remove(state, known.numbered(known.surplus.beyond(service.spec.replicas, state.room + 1)))
+    remove(
+        state, known.numbered(known.surplus.beyond(service.spec.replicas, state.commands_left + 1))
+    )
     return _numbered_tally(state, service)
 
 
@@ -177,7 +179,9 @@ def _numbered_tally(state: PassState, service: Service) -> Tally:
     shown = known.finished.failed.first(1)
     slots = [slot for slot in known.others() if slot.number]  # the job may have been global
     slots += known.numbered((*leaving, *shown))
-    slots += [Slot(number=number) for number in islice(known.free(replicas), state.room + 1)]
+    slots += [
+        Slot(number=number) for number in islice(known.free(replicas), state.commands_left + 1)
+    ]
     slots.sort(key=lambda slot: slot.number)
     complete, failed = len(known.finished.complete), len(known.finished.failed) - len(shown)
     missing = replicas - len(slots) - complete - failed - known.under_way

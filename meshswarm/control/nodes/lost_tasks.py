@@ -52,7 +52,7 @@ def give_up_tasks(
                 state.wake(state.now_ms + left_ms)
                 state.revisit.add((Table.TASKS, task.id))
                 continue
-            if state.room <= len(state.replaced) + 1:  # each successor takes a command too
+            if state.commands_left <= len(state.replaced) + 1:  # each successor takes a command too
                 state.wake(state.now_ms)
                 state.revisit |= {(Table.NODES, dead.id) for dead in nodes}
                 return
@@ -221,25 +221,27 @@ def _nodes_touched(view: View, changed: frozenset[Key]) -> set[NodeId]:
     """
     found: set[NodeId] = set()
     services: set[ServiceId] = set()
-    makes_room = False
+    frees_capacity = False
     for table, key in changed:
         match table:
             case Table.NODES:
                 found.add(NodeId(key))
-                makes_room = True
+                frees_capacity = True
             case Table.VOLUME_SETS:
-                makes_room = True
+                frees_capacity = True
             case Table.SERVICES | Table.ROLLOUTS:
                 services.add(ServiceId(key))
             case Table.TASKS:
                 task = view.tasks.get(TaskId(key))
-                makes_room |= task is None or task.status.state.is_terminal
+                frees_capacity |= task is None or task.status.state.is_terminal
                 if task is not None and task.node_id is not None:
                     found.add(task.node_id)
             case _:
                 pass
     dead = (node.id for node in view.nodes.values() if node.state is NodeState.DOWN)
-    return found | {node_id for node_id in dead if makes_room or _has_any(view, node_id, services)}
+    return found | {
+        node_id for node_id in dead if frees_capacity or _has_any(view, node_id, services)
+    }
 
 
 def _has_any(view: View, node_id: NodeId, services: Set[ServiceId]) -> bool:

@@ -4,7 +4,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import place_beside
 from meshswarm.control.scheduling.followers import anchor_of, sidecar_tasks
 from meshswarm.control.scheduling.nowhere import why_nowhere
-from meshswarm.control.scheduling.preempt import can_make_room
+from meshswarm.control.scheduling.preempt import can_preempt_for
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.fallback_spec import needs_more, old_spec
 from meshswarm.control.services.slots import Slot
@@ -29,7 +29,7 @@ def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
         return ""  # a pool adds a node only for a task that waits
     is_moving = home is not None and bool(home.transfer)
     own = [*(task.id for task in slot.tasks), *sidecar_tasks(view, service.spec.name, slot.number)]
-    if not is_moving and can_make_room(state, service, only, without=own):
+    if not is_moving and can_preempt_for(state, service, only, without=own):
         return ""
     has_chance = needs_more(new, old) or not why_no_node(state, service, slot, old)
     return against if has_chance else ""

@@ -134,8 +134,8 @@ def standing_of(
             well.append(slot)
         elif key_of(slot) not in failed or slot.surplus:
             busy.append(slot)
-    at_once = policy_of(state.view, service).parallelism or state.room
-    following = counted.next_outdated(failed, min(at_once, state.room) + MAX_OBSTACLES + 1)
+    at_once = policy_of(state.view, service).parallelism or state.commands_left
+    following = counted.next_outdated(failed, min(at_once, state.commands_left) + MAX_OBSTACLES + 1)
     outdated += following
     outdated.sort(key=lambda slot: (key_of(slot) in failed, _least_missed(slot)))
     return Standing(
@@ -180,13 +180,15 @@ def _rollout_turns(
     if unmet(state.view, service, for_rollout=True) is not None:
         return []
     standing = standing_of(state, service, slots, counted)
-    room = _room(state, service, rollout, standing)
-    early_room = _room(state, service, rollout, standing, _winding_down(state, service, standing))
+    allowance = _allowance(state, service, rollout, standing)
+    early_allowance = _allowance(
+        state, service, rollout, standing, _winding_down(state, service, standing)
+    )
     spare = _spare(service, slots, standing)
     found: list[Turn] = []
     in_vain = 0
     for slot in standing.outdated:
-        if len(found) >= early_room or in_vain >= MAX_OBSTACLES:
+        if len(found) >= early_allowance or in_vain >= MAX_OBSTACLES:
             break
         working = slot.live if slot.live is not None and slot.live.is_healthy else None
         if working is not None and not state.may_replace(working):
@@ -196,7 +198,7 @@ def _rollout_turns(
             in_vain += 1
             continue
         # An early turn never stops first: both tasks may fit once the old tasks have ended.
-        if not start_first and (len(found) >= room or (working is not None and spare < 1)):
+        if not start_first and (len(found) >= allowance or (working is not None and spare < 1)):
             break
         if working is not None:
             spare -= not start_first
@@ -234,17 +236,17 @@ def _winding_down(state: PassState, service: Service, standing: Standing) -> int
     return 0 if runs_to_its_end(state.view, service) else min(relieved, policy.parallelism)
 
 
-def _room(
+def _allowance(
     state: PassState, service: Service, rollout: Rollout | None, standing: Standing, more: int = 0
 ) -> int:
     """Return how many slots the rollout may renew now, if `more` busy slots do not count."""
     parallelism = policy_of(state.view, service).parallelism
-    room = parallelism + more - len(standing.busy) if parallelism else standing.all_outdated
+    allowance = parallelism + more - len(standing.busy) if parallelism else standing.all_outdated
     if rollout is None:
-        return room
-    if room > 0 and not state.is_due(service.id, rollout.not_before_ms):
+        return allowance
+    if allowance > 0 and not state.is_due(service.id, rollout.not_before_ms):
         return 0
-    return room if rollout.slots_left is None else min(room, rollout.slots_left)
+    return allowance if rollout.slots_left is None else min(allowance, rollout.slots_left)
 
 
 # --- one slot ---------------------------------------------------------------------------------

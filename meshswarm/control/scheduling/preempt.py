@@ -46,7 +46,7 @@ class _Offer:
     node_id: NodeId
 
 
-def make_room(
+def preempt_for(
     state: PassState,
     service: Service,
     spec: TaskSpec,
@@ -82,10 +82,10 @@ def make_room(
             heapq.heappush(offers, further)
 
 
-def can_make_room(
+def can_preempt_for(
     state: PassState, service: Service, only: Collection[NodeId] | None, without: Collection[TaskId]
 ) -> bool:
-    """Return whether `make_room` would find a node for one task, once those in `without` end."""
+    """Return whether `preempt_for` would find a node for one task, once those in `without` end."""
     if not (outranked := outranked_by(state.view, service)):
         return False
     spec = with_followers(state.view, service.spec.name, service.spec.task)
@@ -215,7 +215,7 @@ class _Preemption:
     def _fits(self, node: Node, tasks: Iterable[Task], victims: Sequence[Task]) -> bool:
         """Return whether the node takes one more task once the victims, and tasks that leave
         anyway, are gone."""
-        gone = {task.id for task in victims} | {task.id for task in tasks if _leaves_room(task)}
+        gone = {task.id for task in victims} | {task.id for task in tasks if _frees_capacity(task)}
         return fits(self._unit, node, self._occupancy.of(node.id, gone), self._filters)
 
     def _worth(self, task: Task) -> tuple[int, bool, int, str]:
@@ -238,7 +238,7 @@ class _Preemption:
         return self._budgets[service_id]
 
 
-def _leaves_room(task: Task) -> bool:
+def _frees_capacity(task: Task) -> bool:
     """Return whether the task stops and leaves its resources to others: no successor has a claim on
     them."""
     return task.desired is DesiredState.REMOVE or (

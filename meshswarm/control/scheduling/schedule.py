@@ -30,7 +30,7 @@ from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.nowhere import spec_to_place, why_nowhere
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.outgoing import about_to_stop, outgoing
-from meshswarm.control.scheduling.preempt import make_room, outranked_by
+from meshswarm.control.scheduling.preempt import outranked_by, preempt_for
 from meshswarm.control.scheduling.priorities import lesser, priority_of
 from meshswarm.control.scheduling.score import Score, Standing, recent_failures
 from meshswarm.control.scheduling.spread_tree import branches, counts_by_path, path_reader
@@ -47,7 +47,7 @@ from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.store.commands import AssignTask, CreateTask, ExplainTask
 from meshswarm.store.view import View, task_order
 
-WAITS_FOR_ROOM = "tasks of a lower priority are being preempted for it"
+WAITS_FOR_CAPACITY = "tasks of a lower priority are being preempted for it"
 """The message of a task that preempts others."""
 
 Waiting = CreateTask | Task
@@ -120,7 +120,7 @@ def _wanting(state: PassState, service: Service, drafts: Sequence[CreateTask]) -
     be preempted for them.
     """
     slots = state.slots_of(service.id)  # slots at rest need nothing
-    most = state.room + 1
+    most = state.commands_left + 1
     is_long = slots.waiting > most and not lesser(state.view, priority_of(state.view, service))
     is_long &= _are_alike(state.view, service)
     most = most if is_long else slots.waiting
@@ -133,7 +133,7 @@ def explain_waiting(state: PassState, service_id: ServiceId) -> None:
     """Write why each waiting task of the service has no node, if the reason has changed."""
     messages: dict[tuple[int, Home | None], str] = {}
     for task in _unexplained(state, service_id):
-        reason, message = Reason.WAITS_FOR_ROOM, WAITS_FOR_ROOM
+        reason, message = Reason.WAITS_FOR_ROOM, WAITS_FOR_CAPACITY
         if task.id not in state.promised:
             spec, home = state.view.spec_of(task).task, home_of_task(state, task)
             if (task.revision, home) not in messages:
@@ -168,7 +168,7 @@ def _unexplained(state: PassState, service_id: ServiceId) -> list[Task]:
     for number in slots.waiting_revisions:
         spec = state.view.revisions[service_id][number].task
         why = why_nowhere(state, spec, service.spec.name, slot=NO_SLOT)
-        rows += slots.waiting_rows(number, state.room + 1, unless_told=why)
+        rows += slots.waiting_rows(number, state.commands_left + 1, unless_told=why)
     return sorted(rows, key=task_order)
 
 
@@ -285,7 +285,7 @@ def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> S
         if is_let_in_by_all or fits(unit, node, load, by_load):
             add(path_of(node) if counts else (), score(node, load))
 
-    most, bound = min(state.room, len(group.members)), follow.bound
+    most, bound = min(state.commands_left, len(group.members)), follow.bound
     take = follow.take_like if follow.is_plain else follow.take
     while tree and len(bound) < most:
         tree.take(take)
@@ -387,7 +387,7 @@ def _leave_waiting(state: PassState, group: Group, left: Sequence[Waiting]) -> N
         only = None if group.home is None else group.home.nodes
         if group.locked:
             only = frozenset(state.view.nodes if only is None else only) - group.locked
-        make_room(state, group.service, group.spec, [_id_of(one) for one in left], only=only)
+        preempt_for(state, group.service, group.spec, [_id_of(one) for one in left], only=only)
 
 
 def _id_of(one: Waiting) -> TaskId:

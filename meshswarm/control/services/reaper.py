@@ -12,7 +12,7 @@ from meshswarm.store.commands import ForgetTask
 
 def reap(state: PassState, service_id: ServiceId) -> None:
     """Forget the service's ended tasks that are no longer of interest."""
-    slots = state.slots_of(service_id).ended(state.room + 1)
+    slots = state.slots_of(service_id).ended(state.commands_left + 1)
     if not slots:
         return
     service = state.view.services.get(service_id)

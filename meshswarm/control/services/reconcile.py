@@ -90,7 +90,7 @@ def _drafts(
     for slot in wanted:
         if held is not None and (slot.latest is None or is_halted(slot)):
             continue
-        if len(drafts) > state.room:
+        if len(drafts) > state.commands_left:
             break  # The pass is full once these are placed; the next pass does the rest.
         turn = turns.get(key_of(slot)) if turns else None
         made = _renew(state, service, turn) if turn else _keep(state, service, slot)
@@ -152,7 +152,7 @@ def _replicated(
     `is_paired` says that the service follows another one, or is followed. It then has the slots
     from 1 to the number of replicas, so that each slot has its counterpart in the other service.
     """
-    replicas, most = service.spec.replicas, state.room + 1
+    replicas, most = service.spec.replicas, state.commands_left + 1
     strays = [slot for slot in slots if slot.number == 0]
     taken = [slot for slot in slots if slot.number > 0 and not slot.is_left]
     if is_paired:

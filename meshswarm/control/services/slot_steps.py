@@ -7,7 +7,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import judge_on, place_beside
 from meshswarm.control.scheduling.filters import granted, holds
 from meshswarm.control.scheduling.followers import with_anchors
-from meshswarm.control.scheduling.preempt import make_room
+from meshswarm.control.scheduling.preempt import preempt_for
 from meshswarm.control.services.restart import Successor, restart_of, successor
 from meshswarm.control.services.slots import Slot, slots_of, was_interrupted, without_trials
 from meshswarm.control.services.start_order import starts_later
@@ -174,7 +174,7 @@ def draft(
         beside = place_beside(state, service, slot, spec, leaving)
         if beside.node is None or beside.against:
             if beside.node is not None:
-                make_room(state, service, spec, [task_id], only=(beside.node.id,))
+                preempt_for(state, service, spec, [task_id], only=(beside.node.id,))
             return None
         node_id, anchor = beside.node.id, beside.anchor
         devices = granted(beside.node, spec, beside.load)
@@ -182,7 +182,7 @@ def draft(
         node = view.nodes[slot.node_id]
         load, refusal = judge_on(state, service, slot, spec, node, leaving)
         if refusal is not None:
-            make_room(state, service, spec, [task_id], only=(node.id,))
+            preempt_for(state, service, spec, [task_id], only=(node.id,))
             return None
         devices = granted(node, spec, load)
     if node_id in locked_nodes(view, spec, service.spec.name, slot.number):

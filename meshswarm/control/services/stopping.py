@@ -22,7 +22,7 @@ def remove_all(state: PassState, service_id: ServiceId) -> None:
     if is_still_needed(state, service_id, state.view.tasks[task_id].service_name):
         state.look_again(service_id, state.now_ms + STOP_ORDER_MS)
         return
-    remove(state, state.slots_of(service_id).first_others(state.room + 1))
+    remove(state, state.slots_of(service_id).first_others(state.commands_left + 1))
 
 
 def halt(state: PassState, service: Service) -> None:

@@ -10,7 +10,7 @@ from meshswarm.control.services.restart import is_failure, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
 from meshswarm.control.standby.candidates import can_own, is_only_manager
-from meshswarm.control.standby.room import lack_on_primary
+from meshswarm.control.standby.capacity import lack_on_primary
 from meshswarm.control.standby.standbys import is_being_replaced, may_have_to_take_over
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.formats.text_codes import CROWDED, FAILING

@@ -3,14 +3,14 @@
 from datetime import UTC, datetime
 from itertools import takewhile
 
-from meshswarm.control.standby.room import lack_everywhere, lack_of_room
+from meshswarm.control.standby.capacity import lack_everywhere, lack_of_capacity
 from meshswarm.formats.text_codes import WAY_BACK
 from meshswarm.model.backup import REPLACED_DAYS
 from meshswarm.model.standby import Switch, VolumeGroup
 from meshswarm.store.lookups.standby import can_start_groups
 from meshswarm.store.lookups.standby_prospects import (
     Prospect,
-    prospect_if_room,
+    prospect_if_capacity,
     prospect_of_data,
     whole_copies,
 )
@@ -28,7 +28,7 @@ def prospect_of(view: View, row: VolumeGroup) -> Prospect:
         if row.primary in view.nodes:
             lead = f"start {name_of(view, row.primary)} and nothing is lost, or use that data"
         return Prospect(f"{text}, which lacks {writes_since(lost)}", command, lead)
-    return without_room(view, row) or prospect_if_room(view, row)
+    return without_capacity(view, row) or prospect_if_capacity(view, row)
 
 
 def last_retained(view: View, row: VolumeGroup) -> Switch | None:
@@ -49,14 +49,14 @@ def writes_since(lost: Switch) -> str:
     return f"all writes since the takeover at {at:%F %T} UTC"
 
 
-def without_room(view: View, row: VolumeGroup) -> Prospect | None:
+def without_capacity(view: View, row: VolumeGroup) -> Prospect | None:
     """Return what helps if the group waits because its tasks fit on no standby; else None."""
     copies = whole_copies(view, row) if row.takeover else [one.node_id for one in row.standbys]
     nodes = sorted(one for one in copies if can_start_groups(view, one))
     if row.takeover and row.stream.sync in nodes:
         # Only this copy has all commits, and it cannot pass them on unless PostgreSQL runs there.
         nodes = [row.stream.sync]
-    lack = lack_everywhere(lack_of_room(view, row, one) for one in nodes)
+    lack = lack_everywhere(lack_of_capacity(view, row, one) for one in nodes)
     if not lack or (row.takeover and row.takeover.is_accepted):
         return None
     text = f"its standby cannot start the tasks, since {lack}"

@@ -8,7 +8,7 @@ from itertools import chain
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.standby.candidates import can_own, can_run, is_open
-from meshswarm.control.standby.room import any_lack, lack_after_loss, lack_of_room
+from meshswarm.control.standby.capacity import any_lack, lack_after_loss, lack_of_capacity
 from meshswarm.control.standby.shapes import holders_of
 from meshswarm.control.standby.wanted import company_of, leaders_in
 from meshswarm.ids import NodeId
@@ -20,7 +20,7 @@ from meshswarm.store.lookups.standby import (
     addresses_in,
     follower_addresses,
     members_of,
-    needs_room,
+    needs_capacity,
     sorted_groups,
     why_cannot_start,
 )
@@ -62,7 +62,7 @@ def choose_standbys(state: PassState) -> None:
             if chosen != before or not all(one in nodes for one in row.dropped):
                 copies.update(chosen - before)
                 state.do(SetStandbys(id=row.id, node_ids=tuple(sorted(chosen))))
-        if state.commands and needs_room(state.view, row):
+        if state.commands and needs_capacity(state.view, row):
             state.wake(state.now_ms)  # a takeover may wait for capacity that this pass has freed
         if row.policy.streams and row.id in state.view.volume_sets:
             _guide(state, state.view.volume_sets[row.id], heir)
@@ -73,7 +73,9 @@ def _follow(state: PassState, row: VolumeGroup, first: VolumeGroup) -> None:
     node = state.view.nodes.get(first.primary)
     stays = node and is_open(node) and not (first.takeover or first.moves_to)
     is_due = node and stays and node.id != row.primary and can_own(state.view, row)(node)
-    target = first.primary if is_due and not lack_of_room(state.view, row, first.primary) else None
+    target = (
+        first.primary if is_due and not lack_of_capacity(state.view, row, first.primary) else None
+    )
     if row.takeover is None and row.moves_to != target:
         if target and row.failure and state.now_ms < row.failed_ms + FOLLOW_AGAIN_MS:
             state.wake(row.failed_ms + FOLLOW_AGAIN_MS)
@@ -109,7 +111,7 @@ def _chosen(
     taken = {row.primary, *row.dropped}.union(*(holders_of(state, name) for name in row.volumes))
     able = [node for node in view.sorted_nodes() if node.id not in taken and is_able(node)]
     left = [node for node in able if _is_fit(state, row, node)]
-    if _lacks_room_everywhere(view, row):
+    if _lacks_capacity_everywhere(view, row):
         left = [node for node in left if row.standby(node.id)]
     managers = {node.id for node in view.nodes.values() if node.role is NodeRole.MANAGER}
     vital = managers if len(managers) < 3 else set()
@@ -119,9 +121,9 @@ def _chosen(
         zones = {node.labels.get(ZONE_LABEL) for node in (view.nodes[row.primary], *best)}
         left.sort(key=lambda node: (parting[node.id], _rank(row, node, zones, vital, copies)))
         passing = [node for node in left if not why_cannot_start(view, row, node.id)] or left
-        roomy = (node for node in passing if not any_lack(view, row, node.id))
+        with_capacity = (node for node in passing if not any_lack(view, row, node.id))
         tight = (node for node in passing if not lack_after_loss(view, row, node.id))
-        best.append(next(chain(roomy, tight, passing)))
+        best.append(next(chain(with_capacity, tight, passing)))
         left.remove(best[-1])
     targets = {row.moves_to, company_of(view, row)[1][0].moves_to}
     chosen = {node.id for node in best} | (targets & {node.id for node in able})
@@ -196,7 +198,7 @@ def _needs_only_difference(view: View, row: VolumeGroup, standby: Standby) -> bo
     return was_lost and not view.nodes[standby.node_id].is_unhealthy_for_groups
 
 
-def _lacks_room_everywhere(view: View, row: VolumeGroup) -> bool:
+def _lacks_capacity_everywhere(view: View, row: VolumeGroup) -> bool:
     """Return whether the replacement of a copy lacks capacity too, so that more would fill all
     pools."""
     nodes = (view.nodes.get(one.node_id) for one in row.standbys)

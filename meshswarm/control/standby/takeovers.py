@@ -17,6 +17,10 @@ from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.priorities import turn_of
 from meshswarm.control.standby.candidates import STALL_MS, can_own, is_open, takers_of
+from meshswarm.control.standby.capacity import (
+    lack_of_capacity,
+    lack_on_primary,
+)
 from meshswarm.control.standby.leaving import (
     cause_to_leave,
     close_way_back,
@@ -24,11 +28,7 @@ from meshswarm.control.standby.leaving import (
     stays_in_shutdown,
     users_of,
 )
-from meshswarm.control.standby.prospects import without_room
-from meshswarm.control.standby.room import (
-    lack_of_room,
-    lack_on_primary,
-)
+from meshswarm.control.standby.prospects import without_capacity
 from meshswarm.control.standby.shapes import stop_in_order, stop_tasks
 from meshswarm.control.standby.standbys import ANSWERING
 from meshswarm.control.standby.wanted import company_of, wishes_in
@@ -203,7 +203,7 @@ class Wait(Enum):
 
 def wait_of(view: View, row: VolumeGroup, takeover: Takeover) -> Wait | None:
     """Return why the best offer cannot take over once the primary is fenced; None if it can."""
-    if without_room(view, row):
+    if without_capacity(view, row):
         return Wait.CAPACITY
     best = best_offer(view, row)
     if best is not None and (takeover.is_accepted or is_bearable(view, row, best[1])):
@@ -241,7 +241,7 @@ def best_offer(view: View, row: VolumeGroup) -> tuple[NodeId, Offer] | None:
 
     def worth(node_id: NodeId, offer: Offer) -> tuple[object, ...]:
         has_space = not view.nodes[node_id].description.low_volume_pool
-        fits = has_space and not lack_of_room(view, row, node_id)
+        fits = has_space and not lack_of_capacity(view, row, node_id)
         return order_of(offer.snapshot)[:2], is_bearable(view, row, offer), fits, node_id
 
     offers = [(one.node_id, one.offer) for one in row.standbys if one.offer is not None]
@@ -322,7 +322,7 @@ def _plan(state: PassState, row: VolumeGroup) -> None:
         state.do(CancelTakeover(id=row.id, takeover=0, message=_dropped_out(view, row.moves_to)))
         return
     if (to := row.moves_to) and (
-        lack := why_cannot_start(view, row, to) or lack_of_room(view, row, to)
+        lack := why_cannot_start(view, row, to) or lack_of_capacity(view, row, to)
     ):
         state.do(CancelTakeover(id=row.id, takeover=0, message=lack))
         return
@@ -380,7 +380,7 @@ def _why_kept_off(view: View, row: VolumeGroup, node_id: NodeId) -> str:
         return ""
     # no new copy can be made
     is_rescue = not row.policy.streams and gives_no_snapshot(primary, row)
-    return lack_of_room(view, row, node_id) or (
+    return lack_of_capacity(view, row, node_id) or (
         "" if is_rescue else why_cannot_start(view, row, node_id)
     )
 
@@ -430,7 +430,9 @@ def target_of(view: View, row: VolumeGroup) -> NodeId | None:
     copies = (one for state in states for one in row.standbys if one.state is state)
     nodes = (view.nodes.get(one.node_id) for one in copies)
     able = [node.id for node in nodes if node and _takes_group(view, row, node) and is_able(node)]
-    able.sort(key=lambda one: (bool(lack_of_room(view, row, one)), not is_open(view.nodes[one])))
+    able.sort(
+        key=lambda one: (bool(lack_of_capacity(view, row, one)), not is_open(view.nodes[one]))
+    )
     able.sort(key=lambda one: bool(why_cannot_start(view, row, one)))
     if row.moves_to in able:
         return row.moves_to if _is_ready_to_follow(view, row, row.moves_to) else None

@@ -245,13 +245,13 @@ class LogKeeper:
 
     async def _tidy(self) -> None:
         """Delete the logs beyond the limits. A description stays longer, to say so."""
-        room = KEPT_BYTES // 8 if self._low_disk() else KEPT_BYTES
+        bytes_left = KEPT_BYTES // 8 if self._low_disk() else KEPT_BYTES
         oldest_ms = self._expiry_ms() - KEPT_DAYS * 86_400_000
         for number, row in enumerate(_by_worth(self._kept.values())):
-            room -= row.size_bytes
+            bytes_left -= row.size_bytes
             if row.kept_at_ms < oldest_ms or number >= 2 * KEPT_TASKS:
                 await self._delete(row)
-            elif row.size_bytes and (room < 0 or number >= KEPT_TASKS):
+            elif row.size_bytes and (bytes_left < 0 or number >= KEPT_TASKS):
                 await self._put(evolve(row, size_bytes=0, gap="newer logs needed the space"), b"")
 
     def _uncopied(self, wanted: KeptRequest) -> list[KeptLog]:

@@ -37,10 +37,10 @@ def due_tasks(view: View, tasks: Iterable[Task], now_ms: int) -> list[Task]:
         node = view.nodes.get(task.node_id) if task.node_id else None
         if lacks_words(view, task) and node is not None and node.state is NodeState.READY:
             newest.setdefault(task.service_id, task)
-    return [task for task in newest.values() if _has_room(view, task, now_ms)][:AT_ONCE]
+    return [task for task in newest.values() if _is_within_limit(view, task, now_ms)][:AT_ONCE]
 
 
-def _has_room(view: View, task: Task, now_ms: int) -> bool:
+def _is_within_limit(view: View, task: Task, now_ms: int) -> bool:
     oldest = next_to_go(view, task.service_id)
     if oldest is None:
         return True
@@ -53,13 +53,13 @@ def _has_room(view: View, task: Task, now_ms: int) -> bool:
 def last_of(lines: Iterable[KeptLine]) -> tuple[KeptLine, ...]:
     """Return the newest lines that fit the limits, oldest first."""
     kept: list[KeptLine] = []
-    room = MAX_BYTES
+    bytes_left = MAX_BYTES
     for line in reversed(sorted(lines, key=lambda one: one.at_ms or 0)[-MAX_LINES:]):
         data = line.text.encode(errors="replace")
         if len(data) > MAX_LINE_BYTES:
             data = data[: MAX_LINE_BYTES - 3] + b"..."
-        room -= len(data)
-        if room < 0:
+        bytes_left -= len(data)
+        if bytes_left < 0:
             break
         kept.append(evolve(line, text=data.decode(errors="ignore")))
     return tuple(reversed(kept))

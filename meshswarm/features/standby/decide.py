@@ -74,7 +74,7 @@ def is_ahead(row: VolumeGroup, epoch: int | None, snapshots: Collection[str]) ->
     return (epoch or 0) > row.epoch or any(order_of(one)[0] > row.revision for one in regular)
 
 
-def room_to_run(used_bytes: int) -> int:
+def bytes_to_run(used_bytes: int) -> int:
     """Return the free space that tasks need to start from a copy in a pool with this much data.
 
     The snapshot keeps its blocks, so all that a database rewrites in its recovery takes new space.

@@ -145,13 +145,13 @@ def advancing(before: Sight | None, now: Sight) -> list[str]:
     return [name for name, link in now.links.items() if advances(name, link)]
 
 
-def wal_to_keep(lag_bytes: int | None, room_bytes: int) -> int:
+def wal_to_keep(lag_bytes: int | None, budget_bytes: int) -> int:
     """Return how many bytes of WAL a server keeps for a reader with this lag, or an unknown one.
 
     That is at most a quarter of the space for WAL, so that no reader fills the disk. The result is
     a power of two, so it rarely changes.
     """
-    most = 1 << (max(room_bytes // 4, 32 * MIB).bit_length() - 1)
+    most = 1 << (max(budget_bytes // 4, 32 * MIB).bit_length() - 1)
     if lag_bytes is None:
         return most
     return min(most, max(LEAST_KEPT_BYTES, 2 << max(0, lag_bytes).bit_length()))

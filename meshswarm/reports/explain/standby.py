@@ -1,9 +1,9 @@
 """Put the copies of volume groups into words. The view needs `TABLES`."""
 
 from meshswarm.control.standby.candidates import takers_of
+from meshswarm.control.standby.capacity import lack_on_primary
 from meshswarm.control.standby.leaving import is_failing
-from meshswarm.control.standby.prospects import prospect_of, without_room
-from meshswarm.control.standby.room import lack_on_primary
+from meshswarm.control.standby.prospects import prospect_of, without_capacity
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import listed, size, span
 from meshswarm.model.node import NodeState
@@ -36,7 +36,7 @@ def if_silent(view: View, row: VolumeGroup) -> str:
     """Return the future of a task whose volume group is on a silent node."""
     if is_deputised(view, row):
         return "it keeps running while its node is stopped"
-    if is_lost(view, row.primary) or without_room(view, row):
+    if is_lost(view, row.primary) or without_capacity(view, row):
         return str(prospect_of(view, row))
     if row.policy.streams and not has_sync(view, row):
         return f"it waits for that node, because no copy of {row.title} that is up is synchronous"

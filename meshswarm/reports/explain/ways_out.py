@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from meshswarm.control.standby.prospects import (
     last_retained,
     prospect_of,
-    without_room,
+    without_capacity,
     writes_since,
 )
 from meshswarm.control.standby.takeovers import best_offer
@@ -39,9 +39,12 @@ def ways_out(view: View, outage: Outage) -> list[Remedy]:
         group_among(view, outage.data, (outage.node_id,)) if is_lost(view, outage.node_id) else None
     )
     if row is not None:
-        if crowded := without_room(view, row):
+        if crowded := without_capacity(view, row):
             step = "free capacity on its standby, or let the service ask for less"
-            return [*ways, Remedy("wait", step, _once_there_is_room(view, row), crowded.command)]
+            return [
+                *ways,
+                Remedy("wait", step, _once_there_is_capacity(view, row), crowded.command),
+            ]
         if best := best_offer(view, row):  # a backup or an empty start is refused beside a copy
             volume, harm = row.main_volume, f"it loses {lack_of(view, row, best[1])}"
             if doubt := doubt_of_fence(view, row):
@@ -73,7 +76,7 @@ def failback(view: View, row: VolumeGroup, lost: Switch) -> Remedy:
     return Remedy("failback", step, harm, prospect_of(view, row).command, row.main_volume)
 
 
-def _once_there_is_room(view: View, row: VolumeGroup) -> str:
+def _once_there_is_capacity(view: View, row: VolumeGroup) -> str:
     if command := prospect_of_data(view, row).command:
         return f"you must then confirm with `{command}`"
     best = best_offer(view, row)

@@ -7,8 +7,8 @@ from attrs import evolve, frozen
 
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.control.standby.candidates import takers_of
-from meshswarm.control.standby.prospects import last_retained, prospect_of, without_room
-from meshswarm.control.standby.room import any_lack, lack_everywhere, lack_on_primary
+from meshswarm.control.standby.capacity import any_lack, lack_everywhere, lack_on_primary
+from meshswarm.control.standby.prospects import last_retained, prospect_of, without_capacity
 from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.control.standby.takeovers import Wait, best_offer, patience_ms, wait_of
 from meshswarm.control.standby.wanted import Wanted, slots_to_carry, wishes_in
@@ -41,11 +41,11 @@ from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MA
 from meshswarm.store.lookups.standby import (
     can_start_groups,
     groups_by_volume,
-    needs_room,
+    needs_capacity,
     sorted_groups,
 )
 from meshswarm.store.lookups.standby_prospects import (
-    IF_ROOM,
+    IF_CAPACITY,
     failed_checks,
     prospect_of_data,
     whole_copies,
@@ -256,7 +256,7 @@ def _of_unhealthy_primary(view: View, row: VolumeGroup) -> Iterator[GroupFinding
     if not primary.is_unhealthy_for_groups or primary.suffers(ConditionKind.STOPPING):
         return
     why, remedies = "no node that could run it has a copy that is in sync", run(HELP)
-    if crowded := without_room(view, row):
+    if crowded := without_capacity(view, row):
         why, remedies = crowded.text, run(crowded.command)
     elif takers := takers_in_words(view, row):
         why = f"the copy on {takers} can take over"
@@ -360,7 +360,7 @@ def under_way(view: View, row: VolumeGroup, takeover: Takeover) -> GroupFinding:
         f"{takers} takes over once it has offered its copy and the old tasks are surely cut off, "
         f"by default after about {silence} of silence"
     )
-    when += f", {IF_ROOM}" if needs_room(view, row) else ""
+    when += f", {IF_CAPACITY}" if needs_capacity(view, row) else ""
     return found(Code.TAKEOVER_RUNNING, headline=said, more=(when,))
 
 

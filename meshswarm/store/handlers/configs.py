@@ -32,14 +32,14 @@ def put_configs(
 ) -> list[Effects | MeshswarmError]:
     """Create or replace configs, one after the other. Returns the effect of each command."""
     stored = transaction.view.configs
-    room = MAX_CONFIGS - len(stored)
+    rows_left = MAX_CONFIGS - len(stored)
     rows: dict[str, Config] = {}
     results: list[Effects | MeshswarmError] = []
     for command in commands:
         name = command.name
         present = rows.get(name) or stored.get(name)
         try:
-            row = _row_of(transaction, command, present, room)
+            row = _row_of(transaction, command, present, rows_left)
         except MeshswarmError as error:
             results.append(error)
             continue
@@ -48,19 +48,19 @@ def put_configs(
         else:
             rows[name] = row
             effect = "updated" if present else "created"
-            room -= present is None
+            rows_left -= present is None
         results.append(((name, effect),))
     transaction.put_configs(rows)
     return results
 
 
 def _row_of(
-    transaction: Transaction, command: PutConfig, present: Config | None, room: int
+    transaction: Transaction, command: PutConfig, present: Config | None, rows_left: int
 ) -> Config | None:
     """Return the row that the command writes in place of `present`; None if nothing would change.
 
-    `room` is how many more configs the cluster may have. Raises the error with which the command is
-    refused.
+    `rows_left` is how many more configs the cluster may have. Raises the error with which the
+    command is refused.
     """
     view, name, data = transaction.view, command.name, command.data
     if command.version is not None:
@@ -75,7 +75,7 @@ def _row_of(
         if view.pins:
             files.keep_pinned(transaction, present)
         created_at_ms = present.created_at_ms
-    elif room <= 0:
+    elif rows_left <= 0:
         raise Invalid(f"the cluster has {MAX_CONFIGS} configs, its limit")
     return _config(name, data, command.labels, view.index, created_at_ms, now_ms)
 

@@ -100,7 +100,7 @@ def place_tasks(
     for command in commands:
         try:
             if isinstance(command, CreateTask):
-                rows.append(_created(view, command, room=left))
+                rows.append(_created(view, command, rows_left=left))
                 left -= 1
             else:
                 rows.append(_assigned(view, command, fencing, status))
@@ -114,9 +114,9 @@ def place_tasks(
     return errors
 
 
-def _created(view: View, command: CreateTask, room: int | None = None) -> Task:
-    """Return the new row. `room` is how many more rows the cluster may have. If it is None, the
-    rows are counted."""
+def _created(view: View, command: CreateTask, rows_left: int | None = None) -> Task:
+    """Return the new row. `rows_left` is how many more rows the cluster may have. If it is None,
+    the rows are counted."""
     service = view.services.get(command.service_id)
     if service is None:
         raise NotFound(f"service {command.service_id} is gone")
@@ -127,7 +127,7 @@ def _created(view: View, command: CreateTask, room: int | None = None) -> Task:
         )
     if command.task_id in view.tasks:
         raise Conflict(f"task {command.task_id} exists")
-    if (MAX_TASKS - len(view.tasks) if room is None else room) <= 0:
+    if (MAX_TASKS - len(view.tasks) if rows_left is None else rows_left) <= 0:
         raise Invalid(f"the cluster has {MAX_TASKS} tasks, its limit")
     if command.revision not in view.revisions[command.service_id]:
         raise NotFound(f"service {service.spec.name} has no revision {command.revision}")

@@ -196,7 +196,7 @@ def takes_capacity(spec: TaskSpec) -> bool:
     return bool(takes_some or (spec.ports and any(map(spec.host_port, spec.ports))))
 
 
-def needs_room(view: View, row: VolumeGroup) -> bool:
+def needs_capacity(view: View, row: VolumeGroup) -> bool:
     """Return whether other tasks could keep those of the volume group off a node."""
     if any(takes_capacity(one.task) for one in members_of(view, row)):
         return True

@@ -15,7 +15,7 @@ from meshswarm.store.lookups.standby import (
     groups_by_volume,
     is_switching,
     members_of,
-    needs_room,
+    needs_capacity,
     sorted_groups,
     undone_by,
     why_cannot_start,
@@ -25,7 +25,7 @@ from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 
-IF_ROOM = "provided that it has capacity for the tasks"
+IF_CAPACITY = "provided that it has capacity for the tasks"
 """Qualifies the promise of a takeover. A limited key may not see the tasks that fill a node."""
 
 MOST_CAUSES = 2
@@ -105,12 +105,12 @@ def _without_primary(view: View, row: VolumeGroup) -> Prospect:
     return Prospect(f"the standby on {_names(view, whole)} takes over")
 
 
-def prospect_if_room(view: View, row: VolumeGroup) -> Prospect:
+def prospect_if_capacity(view: View, row: VolumeGroup) -> Prospect:
     """Return the prospect of the data, and name capacity as a condition if it could be lacking."""
     way = prospect_of_data(view, row)
-    if way.command or not needs_room(view, row):
+    if way.command or not needs_capacity(view, row):
         return way
-    return Prospect(f"{way.text}, {IF_ROOM}")
+    return Prospect(f"{way.text}, {IF_CAPACITY}")
 
 
 def start_warnings(view: View, row: VolumeGroup) -> list[str]:
@@ -149,7 +149,7 @@ def doubt_of_fence(view: View, row: VolumeGroup) -> str:
 def groups_keeping(
     view: View,
     node_id: NodeId,
-    prospect_of: Callable[[View, VolumeGroup], Prospect] = prospect_if_room,
+    prospect_of: Callable[[View, VolumeGroup], Prospect] = prospect_if_capacity,
 ) -> Iterator[Prospect]:
     """Yield a sentence for each group that would lose its data if the node left the cluster now."""
     name = name_of(view, node_id)
@@ -176,7 +176,7 @@ def check_restore(view: View, volume: str, node_id: NodeId) -> None:
         said = f"{volume} has a standby, so it is restored only on its node, between takeovers"
         if not is_lost(view, row.primary):
             raise Conflict(said, hint="meshswarm volume ls")
-        way = prospect_if_room(view, row)
+        way = prospect_if_capacity(view, row)
         details = [f"{name_of(view, row.primary)} is down, and {way.statement}"]
         raise Conflict(said, details=details, hint=way.command or "try again then")
 

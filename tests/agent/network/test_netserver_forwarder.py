@@ -149,7 +149,7 @@ async def test_a_slow_reader_holds_the_writer_back_and_misses_nothing(port: int)
                 assert (True, b"") == (is_same, await read(server))
 
 
-async def test_a_crowded_port_leaves_room_for_others(
+async def test_a_crowded_port_leaves_space_for_others(
     port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tcp, "MAX_CONNECTIONS", 4)

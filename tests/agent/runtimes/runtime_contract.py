@@ -159,7 +159,7 @@ class RuntimeContract:
             async with runtime.pipe(T1, request) as pipe:
                 pipe.put(b"one\n")
                 assert b"one\n" == (await read_of(pipe, 4))["stdout"]
-                await pipe.room()
+                await pipe.writable()
                 pipe.put(b"two")
                 pipe.put(b"")
                 assert {"stdout": b"two", "stderr": b""} == await read_of(pipe)
@@ -170,7 +170,7 @@ class RuntimeContract:
         async with self.started(ground) as runtime:
             async with runtime.pipe(T1, PipeRequest(kind=PipeKind.WRITE, path="/tmp")) as pipe:
                 for at in range(0, len(sent), PIECE_BYTES):
-                    await pipe.room()
+                    await pipe.writable()
                     pipe.put(sent[at : at + PIECE_BYTES])
                 pipe.put(b"")
                 assert {"stdout": b"", "stderr": b""} == await read_of(pipe)

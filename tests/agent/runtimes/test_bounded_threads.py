@@ -46,7 +46,7 @@ async def test_no_more_than_may_run_at_once_and_in_order() -> None:
     assert [0, 1, 2, 3] == gates.inside
 
 
-async def test_those_that_hang_make_room_until_too_many_do() -> None:
+async def test_those_that_hang_make_space_until_too_many_do() -> None:
     gates, calls = Gates(), Calls("test", 1, spare=2, stuck_s=0.01)
     async with asyncio.TaskGroup() as group:
         for number in range(5):

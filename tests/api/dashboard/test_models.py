@@ -120,7 +120,7 @@ def test_an_unhealthy_replica_does_not_serve():
     assert ("short", "Unhealthy", "its health is unhealthy") == row(home)[:3]
 
 
-def test_replicas_without_room_offer_the_number_that_fits():
+def test_replicas_without_capacity_offer_the_number_that_fits():
     home, web = with_web(replicas=3)
     home.task(web, 3, reason=Reason.NO_SUITABLE_NODE, message="5 nodes lack memory")
     command = "meshswarm service scale web=2"

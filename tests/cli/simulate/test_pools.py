@@ -152,7 +152,7 @@ class Viewer(FakeClient):
         return await super().read(*tables, **options)
 
 
-def test_other_roles_are_warned_that_pools_are_left_out_if_room_is_short(run):
+def test_other_roles_are_warned_that_pools_are_left_out_if_capacity_is_short(run):
     world = autoscaled()
     assert "only admins see pools" in run(world, "simulate --scale web=3", Viewer).err
     assert "only admins see pools" not in run(world, "simulate --scale web=1", Viewer).err

@@ -149,7 +149,7 @@ def test_for_programs_it_is_one_document(client: FakeClient, capsys: Capture) ->
 
 
 @pytest.mark.parametrize(("height", "more"), [(50, None), (16, "and 1 more")])
-def test_a_screen_holds_what_it_has_room_for(height: int, more: str | None) -> None:
+def test_a_screen_holds_what_it_has_space_for(height: int, more: str | None) -> None:
     view = shop()
     console = Console(width=100, height=height, file=(printed := io.StringIO()))
     console.print(drawn(usage(view, {}, measures(view, 2, 0.5)), height, 2.0))

@@ -53,7 +53,7 @@ def test_names_nodes_and_states_are_whole_at_any_width(width: int) -> None:
     assert [] == wider
 
 
-def test_a_wide_listing_has_below_what_has_no_room_beside() -> None:
+def test_a_wide_listing_has_below_what_has_no_space_beside() -> None:
     assert lines(60, keep_all=True)[1:3] == [
         "shop_api.1  n3    running   1m",
         f"            IMAGE {LONG}",
@@ -93,7 +93,7 @@ def test_a_table_whose_columns_are_all_too_wide_keeps_the_first() -> None:
     assert fit(columns, ROWS, 3).beside == (0,)
 
 
-def test_words_without_room_go_on_below_themselves() -> None:
+def test_words_without_space_go_on_below_themselves() -> None:
     assert hanging("12:00  n3  ", "down: nothing was heard from it for 4 s", 40) == (
         "12:00  n3  down: nothing was heard from\n           it for 4 s"
     )

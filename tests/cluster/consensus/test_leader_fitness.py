@@ -165,18 +165,18 @@ async def _view(manager: Manager) -> list[str]:
     return sorted((await manager.read()).service_ids)
 
 
-async def test_a_leader_short_of_room_hands_over_to_one_that_has_some(tmp_path: Path) -> None:
+async def test_a_leader_short_of_space_hands_over_to_one_that_has_some(tmp_path: Path) -> None:
     async with _led(tmp_path) as (cluster, leader, others):
-        crowded, roomy = others
+        crowded, with_space = others
         for member in (leader, crowded):
             assert member.manager_node is not None
             member.manager_node._journal.disk._ask_free_bytes = lambda _: -1
-        await until(lambda: cluster.leader is roomy)
+        await until(lambda: cluster.leader is with_space)
         await _propose(leader, "where there is room")
 
 
 async def _refusal(manager: Manager) -> str:
-    """Return why a write is refused for lack of room. A busy host may lack a leader meanwhile."""
+    """Return why a write is refused for lack of space. A busy host may lack a leader meanwhile."""
     async with asyncio.timeout(PATIENCE_S):
         while True:
             with pytest.raises(Unavailable) as refused:
@@ -185,17 +185,17 @@ async def _refusal(manager: Manager) -> str:
                 return refused.value.message
 
 
-async def test_where_no_disk_has_room_the_leader_stays_and_refuses_writes(
+async def test_where_no_disk_has_space_the_leader_stays_and_refuses_writes(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with _led(tmp_path) as (cluster, _, _):
         nodes = [member.manager_node for member in cluster.members if member.manager_node]
-        # Before its first report, a manager counts as full although it has room.
-        await until(lambda: all(len(node._heard._with_room) == 2 for node in nodes))
+        # Before its first report, a manager counts as full although it has space.
+        await until(lambda: all(len(node._heard._with_space) == 2 for node in nodes))
         for node in nodes:
             node._journal.disk._ask_free_bytes = lambda _: -1
-        await until(lambda: not any(node._heard._with_room for node in nodes))
-        caplog.clear()  # until now, another manager may have seemed to have room
+        await until(lambda: not any(node._heard._with_space for node in nodes))
+        caplog.clear()  # until now, another manager may have seemed to have space
         for member in cluster.members:
             reported = await _refusal(member)
         assert "handing leadership over" not in caplog.text
@@ -249,7 +249,7 @@ async def test_a_failed_sync_ends_the_node_and_is_never_tried_again(tmp_path: Pa
 
 
 class _Leading:
-    """A leader of three in memory, and what would tell it that it cannot lead; b has room."""
+    """A leader of three in memory, and what would tell it that it cannot lead; b has space."""
 
     def __init__(self, tmp_path: Path, min_free_bytes: int = 0, nodes: str = "a b c") -> None:
         self.script = Script()

@@ -179,22 +179,22 @@ async def live(directory: Path, start: int, end: int, *, snapshots: bool) -> Non
     """Carry out the writes after `start` up to `end`, printing each acknowledged number."""
     journal = quick(open_journal(directory, reserved_bytes=1)[0])
     state = state_after(start)
-    room = asyncio.Semaphore(IN_FLIGHT)
+    in_flight = asyncio.Semaphore(IN_FLIGHT)
     saving: asyncio.Task[Stored] | None = None
 
     def acknowledge(number: int) -> None:
         print(number, flush=True)  # noqa: T201 -- the parent reads it
-        room.release()
+        in_flight.release()
 
     async with asyncio.TaskGroup() as parts:
         for number in range(start + 1, end + 1):
             async with asyncio.timeout(PATIENCE_S):
-                await room.acquire()
+                await in_flight.acquire()
             write, state = write_number(number, state)
             for _ in range(IN_FLIGHT - 1 if number % 4 == 0 else 0):
-                await room.acquire()  # until nothing else is under way
+                await in_flight.acquire()  # until nothing else is under way
             for _ in range(IN_FLIGHT - 1 if number % 4 == 0 else 0):
-                room.release()
+                in_flight.release()
             done = partial(acknowledge, number)
             if number % 4 or not journal.write_at_once(write, done):
                 journal.submit(write, done)

@@ -139,7 +139,7 @@ async def test_what_is_large_or_slow_is_left_to_the_writer(tmp_path: Path) -> No
     await journal.close()
 
 
-async def test_for_room_on_a_full_disk_only_the_writer_waits(tmp_path: Path) -> None:
+async def test_for_space_on_a_full_disk_only_the_writer_waits(tmp_path: Path) -> None:
     journal = await _begun(tmp_path)
     disk = FaultyDisk(journal)
     quick(journal)
@@ -160,7 +160,7 @@ async def test_for_room_on_a_full_disk_only_the_writer_waits(tmp_path: Path) -> 
     assert entries(1, 2) + large.entries + entries(4, 4) == recovered.entries
 
 
-async def test_for_room_for_its_mark_waits_nobody_but_the_writer(
+async def test_for_space_for_its_mark_waits_nobody_but_the_writer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     journal = await _begun(tmp_path)
@@ -369,7 +369,7 @@ async def test_a_commit_larger_than_a_segment_has_one_of_its_own(tmp_path: Path)
 
 
 @pytest.mark.usefixtures("small_segments")
-async def test_a_disk_without_room_to_reserve_is_no_reason_not_to_start(
+async def test_a_disk_without_space_to_reserve_is_no_reason_not_to_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     journal, _ = open_journal(tmp_path)

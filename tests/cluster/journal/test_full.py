@@ -1,4 +1,4 @@
-"""A disk without room: nothing is acknowledged and nothing is lost, and it goes on by itself.
+"""A disk without space: nothing is acknowledged and nothing is lost, and it goes on by itself.
 
 And what is not taken for that: a sync that failed is never tried again.
 """
@@ -45,7 +45,7 @@ def _submit(journal: Journal, number: int, acknowledged: list[int]) -> None:
     journal.submit(write, lambda: acknowledged.append(number))
 
 
-async def test_a_full_disk_acknowledges_nothing_until_it_has_room(tmp_path: Path) -> None:
+async def test_a_full_disk_acknowledges_nothing_until_it_has_space(tmp_path: Path) -> None:
     journal, disk = await _begun(tmp_path)
     acknowledged = list[int]()
     disk.fill()
@@ -82,16 +82,16 @@ async def test_a_journal_that_is_closed_while_full_keeps_what_it_acknowledged(
     assert recovered.hard_state == hard_state(1, 2)
 
 
-async def test_a_snapshot_without_room_leaves_nothing_behind(
+async def test_a_snapshot_without_space_leaves_nothing_behind(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     journal, _ = await _begun(tmp_path)
 
-    def no_room(descriptor: int, data: bytes, offset: int) -> int:
+    def no_space(descriptor: int, data: bytes, offset: int) -> int:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as patch:
-        patch.setattr("meshswarm.formats.encryption.sealed_file._write_all", no_room)
+        patch.setattr("meshswarm.formats.encryption.sealed_file._write_all", no_space)
         with pytest.raises(Unavailable, match="no space for a snapshot"):
             await save(journal, snapshot(2), keep=0)
     assert () == list_snapshots(tmp_path)
@@ -119,7 +119,7 @@ async def test_a_sync_that_failed_is_not_tried_again(tmp_path: Path) -> None:
     assert ([], tried + 1) == (acknowledged, disk.commits_tried)
 
 
-def test_a_sync_that_fails_for_want_of_room_is_not_a_full_disk() -> None:
+def test_a_sync_that_fails_for_want_of_space_is_not_a_full_disk() -> None:
     """The pages may be gone; writing them again would need what nobody has any more."""
     assert is_full(OSError(errno.ENOSPC, "no room"))
     assert not is_full(SyncFailed(errno.ENOSPC, "no room"))

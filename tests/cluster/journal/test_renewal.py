@@ -124,17 +124,17 @@ async def test_commits_and_reads_go_on_while_a_key_is_renewed(tmp_path: Path) ->
     await journal.close()
 
 
-async def test_without_room_the_old_files_stay_in_use(
+async def test_without_space_the_old_files_stay_in_use(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await (await lived(tmp_path, is_encrypted=False)).close()
     journal, _ = open_journal(tmp_path, reserved_bytes=1)
 
-    def no_room(*_: object) -> None:
+    def no_space(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as patch:
-        patch.setattr("meshswarm.cluster.journal.segment_copy.sync_file", no_room)
+        patch.setattr("meshswarm.cluster.journal.segment_copy.sync_file", no_space)
         with pytest.raises(Unavailable, match="the data key cannot be renewed"):
             await journal.encrypt_anew()
     assert [] == [name for name in os.listdir(tmp_path) if "copy" in name]

@@ -100,7 +100,7 @@ class Follower:
         directory: Path,
         tasks: asyncio.TaskGroup,
         *,
-        room: bool = True,
+        has_space: bool = True,
         place: Place | None = None,
     ) -> None:
         directory.mkdir(exist_ok=True)
@@ -121,7 +121,7 @@ class Follower:
             place or Disk(directory, self.ring),
             CLUSTER,
             install=self._install,
-            has_room=lambda _: room,
+            has_space=lambda _: has_space,
         )
 
     def _install(self, message: InstallSnapshot, stored: Stored | None, state: View | None) -> None:
@@ -154,9 +154,9 @@ class Follower:
 
 
 @asynccontextmanager
-async def following(directory: Path, *, room: bool = True) -> AsyncIterator[Follower]:
+async def following(directory: Path, *, has_space: bool = True) -> AsyncIterator[Follower]:
     async with asyncio.TaskGroup() as tasks:
-        follower = Follower(directory / "follower", tasks, room=room)
+        follower = Follower(directory / "follower", tasks, has_space=has_space)
         try:
             yield follower
         finally:
@@ -410,9 +410,9 @@ async def test_a_disk_that_refuses_a_chunk_refuses_the_snapshot_not_the_node(
         assert (await follower.take_from(source, 0)).state is TAKEN
 
 
-async def test_without_room_on_the_disk_nothing_is_begun(tmp_path: Path) -> None:
+async def test_without_space_on_the_disk_nothing_is_begun(tmp_path: Path) -> None:
     source = Source(tmp_path / "leader", 9)
-    async with following(tmp_path, room=False) as follower:
+    async with following(tmp_path, has_space=False) as follower:
         with pytest.raises(Unavailable, match="no space for a snapshot"):
             await follower.offer(source)
         assert list(follower.directory.iterdir()) == []

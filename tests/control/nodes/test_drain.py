@@ -230,7 +230,7 @@ ONE_CPU = Resources(nano_cpus=1_000_000_000)
 @pytest.mark.parametrize(
     "fields", [{}, {"max_unavailable": 2}, {"update": START_FIRST}, {"max_unavailable": 0}]
 )
-def test_only_as_many_tasks_leave_as_find_room(fields: dict[str, object]) -> None:
+def test_only_as_many_tasks_leave_as_find_capacity(fields: dict[str, object]) -> None:
     web = spec_with(service("web", replicas=3, reservations=ONE_CPU), **fields)
     before = view([drained(N1), node("n2", cpus=1)], [web], [task(web, n, N1) for n in (1, 2, 3)])
     decision = decided(before)

@@ -66,7 +66,7 @@ def test_a_task_that_fits_nowhere_stays_and_why_says_so() -> None:
     ] == tell_leaving(after, web, NOW_MS)
 
 
-def test_a_task_that_stayed_leaves_as_soon_as_a_suitable_node_has_room() -> None:
+def test_a_task_that_stayed_leaves_as_soon_as_a_suitable_node_has_capacity() -> None:
     one_cpu = Resources(nano_cpus=1_000_000_000)
     web = service("web", constraints=(SSD,), reservations=one_cpu)
     other, small = service("other", reservations=one_cpu), node("n2", cpus=1, labels=SSDS)

@@ -150,7 +150,7 @@ def test_one_replica_is_released_without_a_gap():
 @pytest.mark.parametrize(
     "task", [{"mounts": DATA}, {"placement": Placement(max_replicas_per_node=1)}]
 )
-def test_the_preference_gives_way_to_data_and_to_a_lack_of_room(task):
+def test_the_preference_gives_way_to_data_and_to_a_lack_of_capacity(task):
     web = Web(N1, update=PREFERRING, task=task)
     web.release()
     assert web.new().desired is DesiredState.FETCHED

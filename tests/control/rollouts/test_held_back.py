@@ -97,7 +97,7 @@ def test_a_task_stays_on_its_silent_node_if_neither_version_finds_another():
     assert ["a: 1"] == _serving(world)
 
 
-def test_the_release_goes_on_once_there_is_room():
+def test_the_release_goes_on_once_there_is_capacity():
     world, other = StandbyWorld(A), reserving(service_spec("other"), 6)
     world.deploy(reserving(WITH_VOLUME, 1), other)
     world.deploy(reserving(WITH_VOLUME, 4))

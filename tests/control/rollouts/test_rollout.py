@@ -206,7 +206,7 @@ def test_the_next_slot_starts_while_one_old_task_still_stops():
     assert [3, 4] == _beside_stopping(2, parallelism=2)
 
 
-def test_the_next_slot_waits_for_the_old_task_if_it_needs_its_room_or_a_delay():
+def test_the_next_slot_waits_for_the_old_task_if_it_needs_its_capacity_or_a_delay():
     assert [] == _beside_stopping(1, cpus=5)
     assert [] == _beside_stopping(1, delay_s=1.0)
 

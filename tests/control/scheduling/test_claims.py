@@ -6,7 +6,7 @@ Each node has 8 GiB, so it takes either the database or its rival. Both have the
 import pytest
 from attrs import evolve
 
-from meshswarm.features.pools.decide.room import Room
+from meshswarm.features.pools.decide.capacity import FreeCapacity
 from meshswarm.model.node_pool import NodeOffer, NodePool, PoolSpec
 from meshswarm.model.service import Mode
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
@@ -19,8 +19,14 @@ from meshswarm.store.topics.volume_transfers import (
     ClaimTransfer,
     ReportTransfer,
 )
+from tests.control.standby.test_capacity_holds import (
+    EagerWorld,
+    _app,
+    _database,
+    _only_on,
+    _two_nodes,
+)
 from tests.control.standby.test_priorities import _after
-from tests.control.standby.test_room_holds import EagerWorld, _app, _database, _only_on, _two_nodes
 from tests.control.standby.test_ways_out import _SlowCopies, _vip
 from tests.support.standby_world import A, B, StandbyWorld
 
@@ -78,7 +84,7 @@ def test_a_pool_adds_a_node_for_a_task_that_a_claim_keeps_waiting():
     assert TO_MOVE in why_rival_waits(world)
     offer = NodeOffer(resources=B.description.resources, runtimes=B.description.runtimes)
     pool = NodePool(name="p", spec=PoolSpec(provider=("x",), max_nodes=3, offer=offer))
-    demand = Room(world.view, world.now_ms).demand(pool)
+    demand = FreeCapacity(world.view, world.now_ms).demand(pool)
     assert (1, ("rival",)) == (demand.nodes, demand.services)
 
 

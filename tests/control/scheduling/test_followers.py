@@ -262,7 +262,7 @@ def test_it_is_looked_at_when_only_the_other_ones_row_changed() -> None:
     assert [CLIENT_TASK.id] == stopped
 
 
-def test_it_takes_no_room_from_the_other_one_however_much_it_matters() -> None:
+def test_it_takes_no_capacity_from_the_other_one_however_much_it_matters() -> None:
     vpn = service("vpn", mode=Mode.GLOBAL, reservations=ONE_CPU)
     client = follower(mode=Mode.GLOBAL, reservations=ONE_CPU, priority=5)
     after = run(view([node("n1", cpus=1)], [vpn, client]))

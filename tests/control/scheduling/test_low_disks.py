@@ -15,7 +15,7 @@ from meshswarm.reports.why import why
 from meshswarm.store.commands import PutService, RegisterNode
 from meshswarm.store.topics.volumes import HoldVolumes
 from meshswarm.store.view import View
-from tests.support.doctor_checks import check_room
+from tests.support.doctor_checks import check_disk_space
 from tests.support.fake_cluster import cluster_of, running, then
 
 LOW = "free space at /engine fell below 2.0 GiB"
@@ -102,7 +102,7 @@ def test_only_transitions_are_events() -> None:
 def test_node_ls_and_doctor_name_a_low_node() -> None:
     view = reported(two_nodes(), "n1", LOW)
     assert [LOW in row[-1] for row in cells(rows.nodes(view, None))[1]] == [True, False]
-    [finding] = check_room(
+    [finding] = check_disk_space(
         ClusterFacts(answers=(), client_version="", nodes=tuple(view.sorted_nodes()))
     )
     assert finding.hint == "meshswarm prune --node n1"

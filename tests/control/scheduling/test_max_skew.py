@@ -214,7 +214,7 @@ def test_what_is_decided_and_carried_out_leaves_nothing_to_decide(before: View) 
     assert () == decided(now).commands
 
 
-def test_a_successor_starts_in_another_zone_if_its_own_has_no_room_for_both():
+def test_a_successor_starts_in_another_zone_if_its_own_has_no_capacity_for_both():
     nodes = [*zoned("a", cpus=1), node("roomy", cpus=4, labels={"zone": "b"})]
     first = UpdatePolicy(order=UpdateOrder.START_FIRST)
     web = service("web", replicas=2, revision=2, placement=even(), reservations=CPU, update=first)

@@ -44,7 +44,7 @@ def pass_on(nodes: Iterable[Node], services: Iterable[Service], tasks: Iterable[
     return decided(view(nodes, services, tasks))
 
 
-def test_nobody_makes_way_where_there_is_room() -> None:
+def test_nobody_makes_way_where_there_is_capacity() -> None:
     small = low(replicas=2)
     decision = pass_on([N1, N2], [small, high()], on(N1, small, 1, 2))
     assert stopped(decision) == []
@@ -107,7 +107,7 @@ def test_a_share_bounds_how_many_make_way_too() -> None:
     assert [] == stopped(pass_on([N1, N2], [never, high(replicas=3)], on(N1, never, 1, 2, 3, 4)))
 
 
-def test_what_made_way_of_a_global_service_is_missing_as_long_as_it_has_no_room() -> None:
+def test_what_made_way_of_a_global_service_is_missing_as_long_as_it_has_no_capacity() -> None:
     small = low(replicas=1, mode=Mode.GLOBAL, max_unavailable=1)
     gone = task(small, 0, N1, TaskState.SHUTDOWN, desired=DesiredState.SHUTDOWN)
     gone = evolve(gone, ending=Reason.PREEMPTED)
@@ -131,7 +131,7 @@ def test_nobody_makes_way_in_vain() -> None:
     assert stopped(pass_on([N1], [small, large], on(N1, small, 1, 2))) == []
 
 
-def test_who_waits_for_room_says_so_and_stops_nobody_twice() -> None:
+def test_who_waits_for_capacity_says_so_and_stops_nobody_twice() -> None:
     small = low(replicas=2)
     before = view([N1], [small, high()], on(N1, small, 1, 2))
     after = carried_out(before, decided(before))
@@ -150,7 +150,7 @@ def test_a_global_service_gets_its_node_too() -> None:
     assert len(stopped(decision)) == 1
 
 
-def test_a_port_and_a_limit_of_replicas_are_room_too() -> None:
+def test_a_port_and_a_limit_of_replicas_are_capacity_too() -> None:
     limited = service("low", replicas=2, placement=Placement(max_replicas_per_node=2))
     own = service("high", priority=1, placement=Placement(max_replicas_per_node=1))
     decision = pass_on([N1], [limited, own], on(N1, limited, 1, 2))

@@ -156,7 +156,7 @@ def test_spread_differs_by_at_most_one_where_nothing_else_decides(
     assert max(each) - min(each) <= 1
 
 
-@example(a_cluster(3252, 4, 3), [TaskState.NEW])  # room is kept for one that waits
+@example(a_cluster(3252, 4, 3), [TaskState.NEW])  # capacity is kept for one that waits
 @given(clusters, st.lists(st.sampled_from(TaskState), max_size=2))
 def test_what_is_kept_of_loads_is_what_counting_gives(
     before: View, states: list[TaskState]

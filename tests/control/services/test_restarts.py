@@ -115,7 +115,7 @@ def test_a_task_that_is_never_restarted_goes_on_if_its_node_returns() -> None:
 
 
 @pytest.mark.parametrize("availability", Availability)
-def test_only_as_many_tasks_are_lost_as_find_room(availability: Availability) -> None:
+def test_only_as_many_tasks_are_lost_as_find_capacity(availability: Availability) -> None:
     small = node("n1", cpus=4, state=NodeState.DOWN, availability=availability)
     free = node("n2", cpus=2)
     reserved = evolve(service("x").spec.task.reservations, nano_cpus=1_000_000_000)
@@ -128,7 +128,7 @@ def test_only_as_many_tasks_are_lost_as_find_room(availability: Availability) ->
     assert () == decided(after, silent={"n1": 9_000}).commands
 
 
-def test_a_waiting_task_takes_the_room_and_the_drained_dead_node_keeps_its_tasks() -> None:
+def test_a_waiting_task_takes_the_capacity_and_the_drained_dead_node_keeps_its_tasks() -> None:
     gone, free = evolve(DOWN, availability=Availability.DRAIN), node("n2", cpus=1)
     web = service("web", replicas=4, reservations=Resources(nano_cpus=1_000_000_000))
     tasks = [task(web, 1, gone), task(web, 2, gone), task(web, 3, gone), task(web, 4)]

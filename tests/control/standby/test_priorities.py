@@ -15,8 +15,8 @@ from meshswarm.model.task import TaskState
 from meshswarm.store.commands import UpdateNode
 from meshswarm.store.topics.standby import MoveVolumeGroup
 from tests.control.rollouts.test_held_back import reserving
-from tests.control.standby.test_room import DRAIN
-from tests.control.standby.test_room_holds import (
+from tests.control.standby.test_capacity import DRAIN
+from tests.control.standby.test_capacity_holds import (
     EagerWorld,
     RestlessWorld,
     _app,
@@ -56,7 +56,7 @@ def test_a_database_does_not_make_way_for_its_own_stack(standby, b_is):
 
 
 @STANDBYS
-def test_a_crash_does_not_give_the_room_of_a_database_to_its_own_stack(standby):
+def test_a_crash_does_not_give_the_capacity_of_a_database_to_its_own_stack(standby):
     world = _two_nodes([_database("s_db", 5, stack="s", standby=standby)], [_app(5, priority=10)])
     world.deploy(_web(5))
     world.report(*world.healthy(world.view.find_service("s_db")), TaskState.FAILED)
@@ -65,7 +65,7 @@ def test_a_crash_does_not_give_the_room_of_a_database_to_its_own_stack(standby):
 
 
 @STANDBYS
-def test_a_database_that_is_lost_with_its_app_gets_the_room_first(standby):
+def test_a_database_that_is_lost_with_its_app_gets_the_capacity_first(standby):
     database = _database("s_db", 4, stack="s", standby=standby)
     world = _two_nodes([database, _web(3)], [_app(3, priority=10)])
     assert {"s_db.1", "app.1"} == _on_b_without_a(world)
@@ -110,7 +110,7 @@ def test_a_sidecar_without_which_a_database_finds_no_node_does_not_make_way():
 
 
 @pytest.mark.parametrize(("own", "of_web"), [(0, 10), (10, 0)])
-def test_the_worker_that_moves_with_a_database_gets_its_room_as_the_database_does(own, of_web):
+def test_the_worker_that_moves_with_a_database_gets_its_capacity_as_the_database_does(own, of_web):
     worker = reserving(stateful("s_worker", "s_db", standby=None, stack="s"), 3)
     database = _database("s_db", 2, stack="s", priority=own)
     on_b = [_app(5, constraints=_only_on(B)), _web(0.5, priority=of_web)]
@@ -121,7 +121,7 @@ def test_the_worker_that_moves_with_a_database_gets_its_room_as_the_database_doe
 
 
 @pytest.mark.parametrize(("own", "of_web"), [(0, 10), (10, 0)])
-def test_a_drain_waits_for_free_room_for_a_tied_task_since_that_displaces_none(own, of_web):
+def test_a_drain_waits_for_free_capacity_for_a_tied_task_since_that_displaces_none(own, of_web):
     on_host = {"stack": "s", "networks": (NetworkUse(name="host", external=True),)}
     worker = reserving(stateful("s_worker", standby=None, **on_host), 4)
     on_b = [_app(5, constraints=_only_on(B)), _web(0.5, priority=of_web)]
@@ -202,7 +202,7 @@ class _World(RestlessWorld):
 @STANDBYS
 @pytest.mark.parametrize("priority", [0, 10])
 @pytest.mark.parametrize("target", ["works", "hangs", "is lost"])
-def test_a_database_keeps_its_old_room_until_its_move_has_ended(standby, priority, target):
+def test_a_database_keeps_its_old_capacity_until_its_move_has_ended(standby, priority, target):
     world = _two_nodes([_database("s_db", 5, stack="s", standby=standby)], [], _World)
     world.deploy(_web(5, constraints=_only_on(A), priority=priority))
     world.is_stuck = target != "works"
@@ -216,7 +216,7 @@ def test_a_database_keeps_its_old_room_until_its_move_has_ended(standby, priorit
 
 
 @pytest.mark.parametrize("is_apart", [False, True])
-def test_the_old_room_attracts_no_task_but_keeps_off_those_that_must_run_apart(is_apart):
+def test_the_old_capacity_attracts_no_task_but_keeps_off_those_that_must_run_apart(is_apart):
     world = _two_nodes([_database("db", 2)], [_app(1, "x")], _World)
     world.is_stuck = True
     world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))

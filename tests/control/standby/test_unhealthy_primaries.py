@@ -325,7 +325,7 @@ def test_an_unhealthy_primary_does_not_wait_for_the_target_of_a_move():
     assert {"db.1": "b"} == world.running()
 
 
-def test_a_volume_group_that_lacks_room_everywhere_does_not_fill_all_pools():
+def test_a_volume_group_that_lacks_capacity_everywhere_does_not_fill_all_pools():
     nodes = [pooled(name) for name in "abcde"]
     world = StandbyWorld(*nodes)
     world.deploy(stateful("db", "data"))

@@ -1,4 +1,4 @@
-"""The room that is kept for a database without a node costs others no more than it must."""
+"""The capacity that is kept for a database without a node costs others no more than it must."""
 
 import pytest
 from attrs import evolve
@@ -10,8 +10,14 @@ from meshswarm.model.task import TaskState
 from meshswarm.store.commands import UpdateNode
 from meshswarm.store.topics.standby import ReportStandby
 from tests.control.rollouts.test_held_back import reserving
+from tests.control.standby.test_capacity_holds import (
+    EagerWorld,
+    _app,
+    _database,
+    _only_on,
+    _two_nodes,
+)
 from tests.control.standby.test_priorities import _after, _World
-from tests.control.standby.test_room_holds import EagerWorld, _app, _database, _only_on, _two_nodes
 from tests.support.standby_world import A, B, C, primary_report, stateful
 
 
@@ -43,7 +49,7 @@ def _crash(world, name):
 
 
 @pytest.mark.parametrize("end", ["time", "capacity on the primary", "no replica", "obstacle"])
-def test_a_waiting_task_gets_the_room_once_it_is_no_longer_kept(end):
+def test_a_waiting_task_gets_the_capacity_once_it_is_no_longer_kept(end):
     world = _two_nodes([_database("db", 5)], [], _SlowCopies)
     world.deploy(_vip(5), _app(5, constraints=_only_on(B)))
     assert {"vip.1": "a"} == world.running()
@@ -59,14 +65,14 @@ def test_a_waiting_task_gets_the_room_once_it_is_no_longer_kept(end):
     assert "b" == world.running()["app.1"]
 
 
-def test_no_room_is_kept_on_a_node_that_cannot_get_a_copy():
+def test_no_capacity_is_kept_on_a_node_that_cannot_get_a_copy():
     low = evolve(B, description=evolve(B.description, volume_pool=PoolFacts(low_space="1% free")))
     world = _all_on_a(EagerWorld(A, low), _database("db", 5))
     world.deploy(_vip(5), _app(5))
     assert {"vip.1": "a", "app.1": "b"} == world.running()
 
 
-def test_no_room_is_kept_for_a_volume_group_that_moves_only_as_a_whole():
+def test_no_capacity_is_kept_for_a_volume_group_that_moves_only_as_a_whole():
     worker = reserving(stateful("worker", "db", standby=None, priority=1), 3)
     world = _two_nodes([_database("db", 3), worker], [_vip(4, B, "x"), _app(3)])
     world.deploy(_vip(4, priority=1))
@@ -74,7 +80,7 @@ def test_no_room_is_kept_for_a_volume_group_that_moves_only_as_a_whole():
     assert "b" == world.running()["app.1"]
 
 
-def test_no_room_is_kept_after_a_move_has_failed():
+def test_no_capacity_is_kept_after_a_move_has_failed():
     world = _two_nodes([_database("db", 5)], [], _World)
     world.is_stuck = True
     world.deploy(_vip(5), _app(5))
@@ -91,7 +97,7 @@ def test_another_database_restarts_where_a_lesser_task_would_have_to_make_way():
     assert {"vip.1": "a", "two.1": "b", "app.1": "b"} == world.running()
 
 
-def test_two_displaced_databases_keep_room_on_different_nodes():
+def test_two_displaced_databases_keep_capacity_on_different_nodes():
     databases = (_database(name, 3, standby=StandbyPolicy(copies=2)) for name in ("one", "two"))
     world = _all_on_a(EagerWorld(), *databases, _app(2))
     world.deploy(_vip(4, B, "x"), _vip(4, C, "y"))
@@ -99,7 +105,7 @@ def test_two_displaced_databases_keep_room_on_different_nodes():
     assert {"one.1", "two.1"} <= world.running().keys()
 
 
-def test_a_sidecar_that_makes_way_is_not_replaced_on_the_room_that_it_gives_up():
+def test_a_sidecar_that_makes_way_is_not_replaced_on_the_capacity_that_it_gives_up():
     sidecar = _app(2, "sidecar", priority=-1, depends_on=_after("app"))
     sidecar = evolve(sidecar, task=evolve(sidecar.task, network_service="app"))
     world = EagerWorld(A)

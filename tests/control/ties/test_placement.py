@@ -97,7 +97,7 @@ def test_a_tie_that_no_node_can_keep_strands_no_task(hosts):
     assert (hosts.where("web"), hosts.where("db")) == ({"a"}, {"b"})
 
 
-def test_a_member_without_room_waits_and_says_for_whom():
+def test_a_member_without_capacity_waits_and_says_for_whom():
     hosts = Hosts(docker_node("a", cpus=1), docker_node("b", cpus=4))
     hosts.deploy(SUBNET, db=on("a"), web="deploy: {resources: {reservations: {cpus: '2'}}}")
     assert hosts.where("web") == {None}

@@ -149,7 +149,7 @@ def test_a_rollback_by_hand_and_a_long_build_do_not_alert():
     assert [] == world.news(2 * PATIENCE_MS)
 
 
-def test_a_commit_stays_text_in_a_chat_and_leaves_room_for_the_reason():
+def test_a_commit_stays_text_in_a_chat_and_leaves_space_for_the_reason():
     world = Alerted()
     world.refuse("a", f"{HOSTILE}; no image\nhunter2", author=HOSTILE * 9, subject=HOSTILE * 9)
     text = json.loads(notification_json("prod", world.sent[0], Payload.SLACK))["text"]

@@ -158,7 +158,7 @@ def test_a_rising_load_gets_its_replicas_before_it_exceeds_the_tolerance():
     assert [(step.after, step.message) for step in web.row.steps] == [(12, said)]
 
 
-def test_a_noisy_load_keeps_room_for_its_peaks_until_it_calms_down():
+def test_a_noisy_load_keeps_capacity_for_its_peaks_until_it_calms_down():
     web = Service(setting(requests_per_s=10), 12)
     for _ in range(100):
         for load in (100, 112, 124, 112, 100, 88, 76, 88):

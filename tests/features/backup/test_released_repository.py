@@ -94,10 +94,10 @@ async def test_volumes_paths_and_images_come_back_whole(release, restic, view, t
         digests = (hashlib.sha256(file.read_bytes()).hexdigest() for file in folder.iterdir())
         blobs.update(f"sha256:{digest}" for digest in digests)
 
-    async def has_room(what, data_bytes):
+    async def has_space(what, data_bytes):
         assert data_bytes > 0, what
 
-    data, space = VolumeData(None, "c", "n", "n1"), SimpleNamespace(require=has_room)
+    data, space = VolumeData(None, "c", "n", "n1"), SimpleNamespace(require=has_space)
     await Fetcher(data=data, space=space, adopt_blobs=adopt).fetch(restic, row)
     for name in ("shop_data", "shop_uploads", "media"):
         staged = Path(staged_name(str(tmp_path / "restored" / name), row.staging))

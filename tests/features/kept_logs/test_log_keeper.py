@@ -221,7 +221,7 @@ def test_only_lines_that_were_asked_for_may_be_missing(since_ms, until_ms, times
 
 
 @pytest.mark.parametrize("text", ["a" * 900, "ж" * 450, "<" * 150, "\x1b" * 150, '"' * 450])
-def test_a_line_counts_with_the_room_that_the_engine_needs_for_it(text):
+def test_a_line_counts_with_the_space_that_the_engine_needs_for_it(text):
     assert Fullness(1_000).is_reached_by([LogLine(stream="stdout", text=text, at_ms=1)])
 
 

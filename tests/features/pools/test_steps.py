@@ -4,8 +4,8 @@ import pytest
 from attrs import evolve
 
 from meshswarm.errors import Conflict, Denied, Invalid
+from meshswarm.features.pools.decide.capacity import FreeCapacity
 from meshswarm.features.pools.decide.provider_answers import ProviderAnswer, Verb, calls_due
-from meshswarm.features.pools.decide.room import Room
 from meshswarm.features.pools.decide.steps import DRAIN_MS, decide_pool
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.node_pool import PoolPhase, PoolSpec
@@ -269,7 +269,7 @@ def test_a_pool_grows_for_tied_services_that_no_node_takes():
         provider=("x",), max_nodes=3, offer=evolve(OFFER, runtimes=(RuntimeKind.DOCKER,))
     )
     hosts.propose(PutPool(name="p", spec=spec))
-    assert 1 == Room(hosts.view, hosts.now_ms).demand(hosts.view.node_pools["p"]).nodes
+    assert 1 == FreeCapacity(hosts.view, hosts.now_ms).demand(hosts.view.node_pools["p"]).nodes
 
 
 def test_only_the_latest_removed_nodes_stay_among_the_members(monkeypatch):

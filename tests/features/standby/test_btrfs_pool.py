@@ -81,7 +81,7 @@ async def test_a_missing_program_is_named_with_its_package(host, monkeypatch):
     assert "a program is missing: install btrfs-progs" == (await host.pool().look()).obstacle
 
 
-async def test_a_disk_without_room_is_an_obstacle_and_keeps_no_volume_in_a_volume_group(host):
+async def test_a_disk_without_space_is_an_obstacle_and_keeps_no_volume_in_a_volume_group(host):
     sh("mount", "--mkdir", "-t", "tmpfs", "-o", "size=100M", "tmpfs", str(host.folder / "small"))
     pool = host.pool(volume_pool_dir=str(host.folder / "small/pools"))
     assert "no space for a volume pool" in (await pool.look()).obstacle
@@ -200,7 +200,9 @@ async def test_a_pool_that_broke_before_its_next_commit_does_not_count_as_unchan
         host.unmount()
 
 
-async def test_a_file_grows_for_a_copy_until_its_limit_and_then_spares_some_room(host, monkeypatch):
+async def test_a_file_grows_for_a_copy_until_its_limit_and_then_spares_some_space(
+    host, monkeypatch
+):
     monkeypatch.setattr(storage, "headroom", lambda _: 128 * MIB)
     primary = await host.primary(volume_pool_max_bytes=0)
     standby = host.pool("b", volume_pool_max_bytes=400 * MIB)

@@ -15,7 +15,7 @@ from meshswarm.features.standby.agent.btrfs.pool_health import (
 GIB = 1 << 30
 
 
-def test_only_a_lasting_lack_of_room_and_a_long_call_are_conditions():
+def test_only_a_lasting_lack_of_space_and_a_long_call_are_conditions():
     now, seen = [0], []
     health = PoolHealth(lambda: now[0])
     for now[0], free_bytes in ((0, 0), (2, GIB), (3, 0), (5, 0), (6, 0), (7, GIB)):

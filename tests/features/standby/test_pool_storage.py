@@ -1,4 +1,5 @@
-"""The file system of a pool: what a host lacks for it, its room, and a pool that is left behind."""
+"""The file system of a pool: what a host lacks for it, its space, and a pool that is left
+behind."""
 
 import ctypes
 import os
@@ -18,7 +19,7 @@ from meshswarm.model.volume_transfer import (
     staged_name,
 )
 from tests.features.standby import test_btrfs_pool
-from tests.support.btrfs_pools import GROUP, has_room, sh
+from tests.support.btrfs_pools import GROUP, has_space, sh
 
 host = test_btrfs_pool.host
 
@@ -62,7 +63,7 @@ def is_sparse(file):
 
 
 @pytest.mark.docker
-async def test_a_write_takes_its_room_whether_it_is_cached_written_back_or_committed(host):
+async def test_a_write_takes_its_space_whether_it_is_cached_written_back_or_committed(host):
     pool = await host.primary()
 
     async def free_mib():
@@ -100,7 +101,7 @@ async def test_a_restored_cluster_leaves_the_pool_of_the_old_one_as_it_is(host, 
             phase=phase,
             retains=True,
         )
-        await (step := Step(row, data, None, has_room)).take()
+        await (step := Step(row, data, None, has_space)).take()
         warnings.append(step.warning)
     data.close()
     assert (b"saved", None) == (host.shell("cat /data/rows"), host.volume()["Options"] or None)

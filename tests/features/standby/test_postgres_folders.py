@@ -136,7 +136,7 @@ async def test_only_spare_old_data_gives_way_and_only_to_a_low_disk(tmp_path, mo
     if case == "other files":
         (live.volumes()[0] / "upload").touch()
     await pool.retain(live)
-    monkeypatch.setattr(pool, "room_bytes", lambda: servers.SPARE_BYTES - (case != "enough space"))
+    monkeypatch.setattr(pool, "spare_bytes", lambda: servers.SPARE_BYTES - (case != "enough space"))
     own = servers.PostgresServers(mock.Mock(), containers, pool, mock.Mock())
     own.spare = lambda: [(ROW.id, 2 if case == "not spare" else 1)]
     await own._give_way()

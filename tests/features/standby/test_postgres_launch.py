@@ -51,7 +51,7 @@ def test_what_a_stream_cannot_protect_is_refused(given, image, words):
         launch_of(given, image)
 
 
-def test_kept_wal_grows_with_the_lag_up_to_a_quarter_of_the_room():
+def test_kept_wal_grows_with_the_lag_up_to_a_quarter_of_the_space():
     kept = [wal_to_keep(lag, 10_000 * MIB) // MIB for lag in (0, 300 * MIB, 1 << 40, None)]
     assert [256, 1_024, 2_048, 2_048] == kept
 

@@ -185,7 +185,7 @@ def updating(before: View, web: Service) -> View:
     return evolve(before, rollouts=before.rollouts.set(web.id, rollout))
 
 
-def test_a_rollout_without_room_beside_the_old_tasks_says_what_needs_none() -> None:
+def test_a_rollout_without_capacity_beside_the_old_tasks_says_what_needs_none() -> None:
     first = UpdatePolicy(order=UpdateOrder.START_FIRST)
     one_each = Placement(max_replicas_per_node=1)
     web = service("web", replicas=2, revision=2, update=first, placement=one_each)

@@ -20,7 +20,7 @@ from meshswarm.store.transaction import Transaction
 
 def surges_without_limit(patch: pytest.MonkeyPatch) -> None:
     """As many slots have their turn as there are, whatever the parallelism."""
-    patch.setattr(rollout_turns, "_room", lambda *_: 100)
+    patch.setattr(rollout_turns, "_allowance", lambda *_: 100)
 
 
 def restores_something_else(patch: pytest.MonkeyPatch) -> None:
@@ -67,7 +67,7 @@ def moves_on_and_on(patch: pytest.MonkeyPatch) -> None:
 
 
 def forgets_where_data_is(patch: pytest.MonkeyPatch) -> None:
-    """A slot goes wherever there is room, and leaves its volume behind."""
+    """A slot goes wherever there is capacity, and leaves its volume behind."""
     patch.setattr(schedule, "home_of", lambda *_: None)
 
 

@@ -63,7 +63,7 @@ UPDATES_INSIDE = "/srv/updates"
 
 PACKAGES_INSIDE = "/srv/packages"
 DISK_SIZE = "40G"
-"""Only the used blocks take room on this machine."""
+"""Only the used blocks take space on this machine."""
 
 USER, PASSWORD = "anna", "it's $a secret"
 """A user who logs in with root's key, and whose sudo asks for this password."""

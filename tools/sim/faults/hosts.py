@@ -118,11 +118,11 @@ def disk_full(context: FaultContext) -> str:
     host = context.pick_manager()
     disk = host.disk
     disk.is_low, disk.is_full = True, context.rng.random() < 0.5
-    duration_ms = context.later(partial(_make_room, context, host))
+    duration_ms = context.later(partial(_free_space, context, host))
     return f"{host.id} {'has no room' if disk.is_full else 'is low'} for {duration_ms} ms"
 
 
-def _make_room(context: FaultContext, host: Host) -> None:
+def _free_space(context: FaultContext, host: Host) -> None:
     host.disk.is_low = host.disk.is_full = False
     context.start(host.id)
 

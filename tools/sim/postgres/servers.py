@@ -228,7 +228,7 @@ class SimFollower:
         return is_part
 
     async def copy(self, row: VolumeGroup, source: Source) -> None:
-        """Make a new copy. Half of the time, it needs the room of the former one."""
+        """Make a new copy. Half of the time, it needs the space of the former one."""
         servers = self._servers
         assert row.id not in self._own.following, "a copy is replaced only without its server"
         await servers.use_engine()

@@ -48,7 +48,7 @@ DESCRIPTORS = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 BEGIN_TIMEOUT_S = 10.0
 """How long to wait from a request until its command is executed."""
 
-TITLE_ROOM = 64
+TITLE_LENGTH = 64
 """Extra bytes in the server's command line, as space for the names that the keepers give
 themselves."""
 
@@ -74,7 +74,7 @@ class Spawner:
         `life` gets the lines of `task_dir.Life`. `name` is shown by `ps`. A command `on_leash` is
         killed when the other end of `life`, a socket, is closed. Raises OSError.
         """
-        request = json.dumps({"name": name[:TITLE_ROOM], "on_leash": on_leash}).encode()
+        request = json.dumps({"name": name[:TITLE_LENGTH], "on_leash": on_leash}).encode()
         descriptors = (launch, life, *outputs)
         if not self._is_carried_out(request, descriptors):  # the server was killed before
             self._is_carried_out(request, descriptors)
@@ -173,7 +173,7 @@ def _begin_server(prefix: Sequence[str]) -> tuple[int, str]:
             given = [str(theirs.fileno()), str(DESCRIPTORS)]
             python = [sys.executable, "-I", "-S", PROGRAM]
             done = subprocess.run(
-                [*prefix, *python, *given, str(int(bool(prefix))), " " * TITLE_ROOM],
+                [*prefix, *python, *given, str(int(bool(prefix))), " " * TITLE_LENGTH],
                 pass_fds=(theirs.fileno(),),
                 stdin=subprocess.DEVNULL,
                 env={"PATH": os.defpath},

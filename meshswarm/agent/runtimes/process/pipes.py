@@ -112,8 +112,8 @@ class ProcessPipe:
         self._outputs = outputs
         self._writer: int | None = writer
         self._waiting: deque[bytes] = deque()
-        self._has_room = asyncio.Event()
-        self._has_room.set()
+        self._is_writable = asyncio.Event()
+        self._is_writable.set()
         self._news = asyncio.Event()
         for descriptor in (*outputs.values(), writer):
             os.set_blocking(descriptor, False)
@@ -150,9 +150,9 @@ class ProcessPipe:
             for descriptor in watched:
                 self._loop.remove_reader(descriptor)
 
-    async def room(self) -> None:
+    async def writable(self) -> None:
         """Wait until less than `INPUT_BYTES` of input is waiting."""
-        await self._has_room.wait()
+        await self._is_writable.wait()
 
     def put(self, data: bytes) -> None:
         """Write the input as soon as the command reads."""
@@ -201,11 +201,11 @@ class ProcessPipe:
         elif self._writer is not None:
             self._loop.remove_writer(self._writer)
         is_full = sum(map(len, self._waiting)) >= INPUT_BYTES
-        self._has_room.clear() if is_full else self._has_room.set()
+        self._is_writable.clear() if is_full else self._is_writable.set()
 
     def _stop_writing(self) -> None:
         self._waiting.clear()
-        self._has_room.set()
+        self._is_writable.set()
         if self._writer is not None:
             self._loop.remove_writer(self._writer)
             os.close(self._writer)

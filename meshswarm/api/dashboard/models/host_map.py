@@ -16,8 +16,8 @@ from meshswarm.api.dashboard.models.survey import Scene
 from meshswarm.api.dashboard.models.words import Sentence, counted
 from meshswarm.reports.wording import Tone
 
-MAX_ROOMY_HOSTS = 12
-MAX_ROOMY_TILES = 40
+MAX_SPARSE_HOSTS = 12
+MAX_SPARSE_TILES = 40
 """With more hosts, or more tasks on one host, tiles become small cells without names."""
 
 MAX_HOSTS = 240
@@ -54,7 +54,7 @@ class HostMap:
 def host_map(scene: Scene, search: str = "") -> HostMap:
     """Return the map. `search` is a part of the name of a host or a service."""
     hosts, text = hosts_of(scene), search.strip().lower()
-    is_dense = len(hosts) > MAX_ROOMY_HOSTS or any(len(h.tiles) > MAX_ROOMY_TILES for h in hosts)
+    is_dense = len(hosts) > MAX_SPARSE_HOSTS or any(len(h.tiles) > MAX_SPARSE_TILES for h in hosts)
 
     def finds(host: Host, tile: Tile) -> bool:
         return text in host.node.name.lower() or text in tile.task.service_name.lower()

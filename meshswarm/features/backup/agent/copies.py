@@ -115,13 +115,13 @@ class Copies:
         else:
             pieces = archive_from(await self.reach(origin.node_id), calls.READ_COPY, row, name)
         async with aclosing(pieces):
-            await self.data.write(_as_place(staged), self._with_room(pieces, staged, source))
+            await self.data.write(_as_place(staged), self._with_space(pieces, staged, source))
 
-    async def _with_room(self, pieces: Pieces, staged: str, source: str) -> AsyncIterator[bytes]:
+    async def _with_space(self, pieces: Pieces, staged: str, source: str) -> AsyncIterator[bytes]:
         what = f"the copy of {source}"
         async for piece in pieces:
             if is_path(staged):
-                await asyncio.to_thread(host_folders.require_room, Path(staged), what, len(piece))
+                await asyncio.to_thread(host_folders.require_space, Path(staged), what, len(piece))
             else:
                 await self.space.require(what, engine_bytes=len(piece))
             yield piece

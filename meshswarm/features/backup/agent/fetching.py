@@ -114,7 +114,7 @@ class Fetcher:
             await asyncio.to_thread(host_folders.delete, folder)
         elif part.name in row.folders and not part.is_archive:
             await asyncio.to_thread(
-                host_folders.require_room, Path(staged).parent, what, size_bytes
+                host_folders.require_space, Path(staged).parent, what, size_bytes
             )
             await _restore(restic, part, Path(staged), paths)
         elif part.name in row.folders or part.kind is not PartKind.DATA:
@@ -138,7 +138,7 @@ class Fetcher:
         wal = folder.with_name(f"{folder.name}.wal")
         try:
             needed = ("the WAL", batches[-1].end - batches[0].start)
-            await asyncio.to_thread(host_folders.require_room, folder, *needed)
+            await asyncio.to_thread(host_folders.require_space, folder, *needed)
             await asyncio.to_thread(wal.mkdir, 0o700)
             for batch in batches:
                 await _restore(restic, evolve(part, snapshot=batch.id), wal / "batch")

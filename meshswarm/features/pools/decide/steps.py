@@ -5,11 +5,11 @@ from collections.abc import Iterable, Mapping
 from attrs import evolve, frozen
 
 from meshswarm.control.nodes.liveness import ALWAYS_MS
+from meshswarm.features.pools.decide.capacity import Demand, FreeCapacity
 from meshswarm.features.pools.decide.down_hosts import down_in_pool, why_host_stays
 from meshswarm.features.pools.decide.draft import PROVIDER_FAILS, Draft
 from meshswarm.features.pools.decide.kept_nodes import why_node_stays
 from meshswarm.features.pools.decide.provider_answers import ProviderAnswer, named, take_answer
-from meshswarm.features.pools.decide.room import Demand, Room
 from meshswarm.formats.wording import span
 from meshswarm.ids import digest_id
 from meshswarm.model.node import Availability, Node, NodeState
@@ -62,12 +62,12 @@ def decide_pool(
 
     `answers` are those that no step has taken in yet. The leader has led for `leading_ms`.
     """
-    draft, room = Draft(view, pool, now_ms), Room(view, now_ms)
+    draft, capacity = Draft(view, pool, now_ms), FreeCapacity(view, now_ms)
     for answer in answers:
         take_answer(draft, answer)
-    demand, notes = room.demand(pool), dict[str, str]()
+    demand, notes = capacity.demand(pool), dict[str, str]()
     for one in list(draft.nodes.values()):
-        notes[one.name] = _follow(draft, room, demand, one, leading_ms)
+        notes[one.name] = _follow(draft, capacity, demand, one, leading_ms)
     # Demand was counted with the nodes as they were, so it is outdated once one has changed.
     is_settled = all(draft.nodes.get(one.name, one).phase is one.phase for one in pool.state.nodes)
     why = _grow(draft, demand) if is_settled else ""
@@ -76,7 +76,9 @@ def decide_pool(
     return Verdict(step=draft.command(), demand=demand, why=why or demand.unfit, notes=notes)
 
 
-def _follow(draft: Draft, room: Room, demand: Demand, one: PoolNode, leading_ms: int) -> str:
+def _follow(
+    draft: Draft, capacity: FreeCapacity, demand: Demand, one: PoolNode, leading_ms: int
+) -> str:
     """Move the node to its next phase if that is due, and return what it waits for."""
     if one.phase is PoolPhase.REMOVING:
         left = span(max(0, one.not_before_ms - draft.now_ms))
@@ -88,8 +90,8 @@ def _follow(draft: Draft, room: Room, demand: Demand, one: PoolNode, leading_ms:
     if node is None or node.state is NodeState.DOWN:
         return _follow_lost(draft, one, node, kept, leading_ms)
     if one.phase is PoolPhase.DRAINING:
-        return _follow_drain(draft, one, node, kept or _why_wanted(draft, room, demand, node))
-    why = kept or _why_closed(node) or _why_wanted(draft, room, demand, node)
+        return _follow_drain(draft, one, node, kept or _why_wanted(draft, capacity, demand, node))
+    why = kept or _why_closed(node) or _why_wanted(draft, capacity, demand, node)
     draft.nodes[one.name] = evolve(
         one, idle_since_ms=0 if why else one.idle_since_ms or draft.now_ms, seems_cut_off=False
     )
@@ -160,9 +162,9 @@ def _why_closed(node: Node) -> str:
     return "" if node.state is NodeState.READY else f"it is {node.state.value}"
 
 
-def _why_wanted(draft: Draft, room: Room, demand: Demand, node: Node) -> str:
+def _why_wanted(draft: Draft, capacity: FreeCapacity, demand: Demand, node: Node) -> str:
     """Return why the cluster needs the capacity on this node; empty if it does not."""
-    if why := room.why_needed(node):
+    if why := capacity.why_needed(node):
         return why
     if demand.tasks and not _surplus(draft):
         return f"tasks of {named(demand.services)} wait for capacity"

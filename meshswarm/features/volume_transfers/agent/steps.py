@@ -121,7 +121,7 @@ class Step:
                     if pool := await data.former_pool(name):
                         self.warning = FORMER_POOL.format(name=name, pool=pool, node=data.node_name)
                     else:
-                        await self._check_room_to_retain(name)
+                        await self._check_space_to_retain(name)
             case TransferPhase.COPYING:
                 # Nothing mounts that pool, and it may have newer data than the backup.
                 if await data.former_pool(name):
@@ -141,7 +141,7 @@ class Step:
                 if self._row.retains:
                     await data.remove(mark)
 
-    async def _check_room_to_retain(self, name: str) -> None:
+    async def _check_space_to_retain(self, name: str) -> None:
         """Check the space for a copy of a group's volume. Other volumes are kept by hard links."""
         if self._row.retains and await self._data.is_in_volume_group(name):
             await self._require(f"the present data of {name}", await self._data.size(name) or 0)
@@ -185,7 +185,7 @@ class Step:
             if row.phase is TransferPhase.CHECKING:
                 is_idle = await asyncio.to_thread(single_files.are_idle, folder, paths)
                 self.keeps_running &= is_idle and not journals
-                needed = await asyncio.to_thread(folders.room_to_graft, folder, source, paths)
+                needed = await asyncio.to_thread(folders.bytes_to_graft, folder, source, paths)
                 await self._require(f"the files of {name}", needed if is_volume else 0)
                 return
             if present and not await asyncio.to_thread(os.path.lexists, mark):
@@ -203,7 +203,7 @@ class Step:
             raise self._taken(name)
         self.size_bytes += found.size_bytes or 0
         await self._require(f"volume {name}", self.size_bytes)
-        if found.size_bytes is None or await self._data.room() is None:
+        if found.size_bytes is None or await self._data.free_bytes() is None:
             self.warning = THROUGH_ENGINE
 
     async def _receive(self, name: str) -> None:

@@ -174,12 +174,12 @@ class Inputs:
         self._loop = asyncio.get_running_loop()
         self._pieces: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         self._untaken = 0
-        self._has_room = asyncio.Event()
-        self._has_room.set()
+        self._is_writable = asyncio.Event()
+        self._is_writable.set()
 
-    async def room(self) -> None:
+    async def writable(self) -> None:
         """Wait until another piece may be put."""
-        await self._has_room.wait()
+        await self._is_writable.wait()
 
     def put(self, data: bytes) -> None:
         """Pass a piece to the thread."""
@@ -196,9 +196,9 @@ class Inputs:
     def _count(self, change: int) -> None:
         self._untaken += change
         if self._untaken < MAX_INPUTS:
-            self._has_room.set()
+            self._is_writable.set()
         else:
-            self._has_room.clear()
+            self._is_writable.clear()
 
 
 class CommandPipe:
@@ -225,9 +225,9 @@ class CommandPipe:
         """Return the next output."""
         return await self._pool.run(self._connection.read)
 
-    async def room(self) -> None:
+    async def writable(self) -> None:
         """Wait until the command has read enough input."""
-        await self.inputs.room()
+        await self.inputs.writable()
 
     def put(self, data: bytes) -> None:
         """Pass input to the thread that writes."""
@@ -270,9 +270,9 @@ class ArchivePipe:
     def _next(self) -> bytes:
         return next(self._pieces.result(), b"")
 
-    async def room(self) -> None:
+    async def writable(self) -> None:
         """Wait until the engine has read enough input."""
-        await self._inputs.room()
+        await self._inputs.writable()
 
     def put(self, data: bytes) -> None:
         """Pass input to the thread that sends it."""

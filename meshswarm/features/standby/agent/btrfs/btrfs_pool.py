@@ -34,7 +34,7 @@ from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
 from meshswarm.features.standby.agent.btrfs.retained import id_of_snapshot, publish, retained_of
 from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage, lack_for_folders
 from meshswarm.features.standby.agent.pool import Contents
-from meshswarm.features.standby.decide import room_to_run
+from meshswarm.features.standby.decide import bytes_to_run
 from meshswarm.formats.wording import size
 from meshswarm.model.standby import RETAINED_PREFIX, PoolFacts
 from meshswarm.model.standby_messages import RetainedData
@@ -181,7 +181,7 @@ class BtrfsPool:
         async with self._storage_lock:
             await storage.grow(more_bytes)
         self.health.note(storage.free_bytes, storage.low_bytes, is_read_only=storage.is_read_only)
-        least_bytes = max(storage.low_bytes, room_to_run(storage.used_bytes))
+        least_bytes = max(storage.low_bytes, bytes_to_run(storage.used_bytes))
         if storage.free_bytes < least_bytes and not storage.is_read_only:
             self._low_until_s = time.monotonic() + LOW_S
         is_low = time.monotonic() < self._low_until_s
@@ -190,7 +190,7 @@ class BtrfsPool:
             self.facts = evolve(self.facts, low_space=low if is_low else "")
             self._on_facts()
 
-    async def _require_room(self, what: str, more_bytes: int) -> None:
+    async def _require_space(self, what: str, more_bytes: int) -> None:
         """Raise unless the bytes fit. Some space is kept for the tasks that write to this pool."""
         await self._grow(more_bytes)
         if self._storage.free_bytes - more_bytes < self._storage.low_bytes // 2:
@@ -302,7 +302,7 @@ class BtrfsPool:
         labels = {**self._labels_of(volume), **self._engine.own_labels}
         async with self._volume_locks[group_id], self.used():
             await self._volume(group_id, volume).attach(
-                labels, self._require_room, adopts=adopts, must_exist=must_exist
+                labels, self._require_space, adopts=adopts, must_exist=must_exist
             )
 
     async def show(self, group_id: str, volumes: Collection[str]) -> None:
@@ -464,7 +464,7 @@ class BtrfsPool:
                 async for piece in pieces:
                     if (unchecked := unchecked + len(piece)) >= CHECK_BYTES:
                         unchecked = 0
-                        await self._require_room("the copy", CHECK_BYTES)
+                        await self._require_space("the copy", CHECK_BYTES)
                     process.stdin.write(piece)
                     await process.stdin.drain()
             except ConnectionError:  # the program has failed, and says why

@@ -71,7 +71,7 @@ class Storage:
         self._folder = Path(settings.volume_pool_dir, f"{me.cluster_id}-{me.node_id}")
         self.root, self._file = self._folder / "pool", self._folder / "pool.img"
         self._new = self._file.with_suffix(".new")
-        self._no_room = (
+        self._no_space = (
             f"the disk of {settings.volume_pool_dir} has no space for a volume pool: free some "
             "there, or set volume_pool_dir or volume_pool_device"
         )
@@ -114,7 +114,7 @@ class Storage:
                 f"{self._settings.volume_pool_dir} is on ZFS, which cannot reserve space for a "
                 "volume pool's file: create a zvol, and set volume_pool_device to it"
             )
-        return "" if self._new.exists() or self._growth(0) >= SMALLEST_BYTES else self._no_room
+        return "" if self._new.exists() or self._growth(0) >= SMALLEST_BYTES else self._no_space
 
     def _can_reserve(self) -> bool:
         """Return whether the file can have its blocks in advance. ZFS leaves it sparse instead."""
@@ -187,7 +187,7 @@ class Storage:
         await asyncio.to_thread(new.unlink, missing_ok=True)
         total = min(2 * headroom(0), await asyncio.to_thread(self._growth, 0))
         if total < SMALLEST_BYTES:
-            raise Conflict(self._no_room)
+            raise Conflict(self._no_space)
         await asyncio.to_thread(_allocate, new, total)
         await system.run("mkfs.btrfs", "--quiet", "--nodiscard", "--label", self._label, new)
         await asyncio.to_thread(new.rename, self._file)
@@ -214,10 +214,10 @@ class Storage:
         nearest = next(one for one in (self._folder, *self._folder.parents) if one.exists())
         disk, settings = shutil.disk_usage(nearest), self._settings
         spared = min(settings.low_disk_bytes, disk.total * settings.low_disk_percent // 100)
-        room = disk.free - max(spared, 64 * MIB)
+        spare_bytes = disk.free - max(spared, 64 * MIB)
         if settings.volume_pool_max_bytes:
-            room = min(room, settings.volume_pool_max_bytes - total_bytes)
-        return max(0, room // MIB * MIB)
+            spare_bytes = min(spare_bytes, settings.volume_pool_max_bytes - total_bytes)
+        return max(0, spare_bytes // MIB * MIB)
 
     async def grow(self, more_bytes: int = 0) -> None:
         """Measure the free space. Grow a file that would be short of it after `more_bytes`."""

@@ -201,7 +201,7 @@ class PostgresDatabases:
         new, target = pool.folder(row.id, f"{name}.new"), pool.folder(row.id, name).path
         for path in (new.path, target):
             await pool.discard(path)
-        await pool.require_room("the snapshot", await self._do(folders.size_of, volume))
+        await pool.require_space("the snapshot", await self._do(folders.size_of, volume))
         labels = await self._do(pool.folder(row.id, "live").labels)
         await self._do(new.create_volume, own_name, labels, server)
         await self._do(folders.copy, volume, new.path / "volumes" / own_name)

@@ -190,7 +190,7 @@ class DataFolder:
         with self.reading(f"pg_wal/{newest}") as file:
             return min(max(os.fstat(file.fileno()).st_size, 1 << 20), 1 << 30)
 
-    def wal_room(self) -> int:
+    def wal_budget(self) -> int:
         """Return the current size of the WAL plus the free space of its disk, in bytes."""
         used = 0
         with self.opened("pg_wal") as folder, os.scandir(folder) as entries:

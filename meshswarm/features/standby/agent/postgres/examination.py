@@ -56,7 +56,7 @@ async def examine(containers: Containers, pool: Folders, asked: Examination) -> 
         said = "it would change between Debian and Alpine, which sort text differently"
         raise Conflict(f"{said}; that damages its indexes", hint=_NEW_MAJOR)
     if not data.volume.is_relative_to(pool.root):
-        await pool.require_room(asked.volume, await do(folders.size_of, data.volume))
+        await pool.require_space(asked.volume, await do(folders.size_of, data.volume))
         await _check_server(containers, asked.volume, data, launch)
     return _change(before, library)
 

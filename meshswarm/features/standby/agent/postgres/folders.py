@@ -55,15 +55,15 @@ class Folders:
         for volume in await self._do(self.folder(group_id, "live").volumes):
             await self._do(self.volume(group_id, volume.name).hide)
 
-    def room_bytes(self) -> int:
+    def spare_bytes(self) -> int:
         """Return how many bytes fit before the disk is low. The call blocks."""
         disk = shutil.disk_usage(next(one for one in self.root.parents if one.exists()))
         share = disk.total * self._settings.low_disk_percent // 100
         return disk.free - min(self._settings.low_disk_bytes, share)
 
-    async def require_room(self, what: str, more_bytes: int) -> None:
+    async def require_space(self, what: str, more_bytes: int) -> None:
         """Raise `Conflict` unless the bytes fit."""
-        if await self._do(self.room_bytes) < more_bytes:
+        if await self._do(self.spare_bytes) < more_bytes:
             raise Conflict(
                 f"{self._settings.volume_pool_dir} has no space for {what}",
                 hint="free some space there; `meshswarm backup ls` lists the retained data",

@@ -133,7 +133,7 @@ class CopyServer:
             await self._pool.discard(incoming.path)
             try:
                 await self._do(incoming.create_volume, row.names[0], source.labels, server)
-                await self._make_room(server)
+                await self._free_space(server)
                 await self._fetch(row, source, argv)
                 await self._add_earlier_wal(row, source, address)
                 await self._do(lambda: incoming.save_files(incoming.data().configuration()))
@@ -151,15 +151,17 @@ class CopyServer:
         config["Env"] = [f"PGPASSWORD={source.password}"]
         async with containers.passing(config, self._place(row, source)) as name:
             while await containers.running(name):
-                await self._make_room(server)
+                await self._free_space(server)
                 await asyncio.sleep(5 * own.LOOK_S)
             await containers.ended(name)
 
     async def _add_earlier_wal(self, row: VolumeGroup, source: Source, address: str) -> None:
         """Fetch the WAL that the archive lacks. The new copy is complete without it."""
-        data, room_bytes = await self._do(lambda: (self._incoming.data(), self._pool.room_bytes()))
+        data, spare_bytes = await self._do(
+            lambda: (self._incoming.data(), self._pool.spare_bytes())
+        )
         lacking = await self._do(earlier_wal.lacking, data, row.stream.archive, source)
-        if not 0 < len(lacking) <= min(earlier_wal.MOST_BYTES, room_bytes // 4):
+        if not 0 < len(lacking) <= min(earlier_wal.MOST_BYTES, spare_bytes // 4):
             return
         argv = await self._do(earlier_wal.command, data, row.stream.archive, lacking, address)
         try:
@@ -168,10 +170,10 @@ class CopyServer:
             log.info("group=%s gets no WAL from before its copy: %s", row.id, error.message)
         await self._do(data.remove, f"pg_wal/{earlier_wal.FOLDER}")
 
-    async def _make_room(self, server: Server) -> None:
-        if await self._do(self._pool.room_bytes) < 0:
+    async def _free_space(self, server: Server) -> None:
+        if await self._do(self._pool.spare_bytes) < 0:
             await self._pool.give_up(self._copy, server.system)
-            await self._pool.require_room("the copy", 0)
+            await self._pool.require_space("the copy", 0)
 
     async def note(self, source: Source) -> None:
         """Store the primary's image and configuration files."""
@@ -232,7 +234,7 @@ class CopyServer:
 
     def _configure(self, primary: str, lag_bytes: int | None) -> bool:
         """Write the settings. The copy keeps the WAL that it would archive as the primary."""
-        kept = f"{wal_to_keep(lag_bytes, self._copy.data().wal_room()) >> 20}MB"
+        kept = f"{wal_to_keep(lag_bytes, self._copy.data().wal_budget()) >> 20}MB"
         settings = {**_FOLLOWING, "primary_conninfo": primary, "wal_keep_size": kept}
         return own.write_replaying(self._copy.path / "settings", self._copy.server(), settings)
 

@@ -71,7 +71,7 @@ class TaskServer:
         self._container, self._database = "", "postgres"
         self._source: Source | None = None
         self._loaded = self._unsafe = ""
-        self._room_bytes = self._kept_bytes = self._role = 0
+        self._budget_bytes = self._kept_bytes = self._role = 0
         self._measure_at_s = 0.0
 
     # --- settings ---------------------------------------------------------------------------------
@@ -117,9 +117,9 @@ class TaskServer:
         """Keep the WAL for a reader with this lag."""
         with translated(WHERE):
             if is_due := time.monotonic() >= self._measure_at_s:
-                self._room_bytes = await self._do(lambda: self._live.data().wal_room())
+                self._budget_bytes = await self._do(lambda: self._live.data().wal_budget())
                 self._measure_at_s = time.monotonic() + MEASURE_S
-            wanted = wal_to_keep(lag_bytes, self._room_bytes)
+            wanted = wal_to_keep(lag_bytes, self._budget_bytes)
             if wanted > self._kept_bytes or (is_due and wanted < self._kept_bytes):
                 await self._do(self._keep, wanted)
                 await self._do(self._reload)

@@ -100,7 +100,7 @@ class PostgresServers:
 
         def in_the_way(group_id: str, epoch: int) -> Path | None:
             retained = retained_of(folder := self.pool.root / "asides", group_id, epoch)
-            if retained is None or self.pool.room_bytes() >= max(
+            if retained is None or self.pool.spare_bytes() >= max(
                 SPARE_BYTES, retained.size_bytes or 0
             ):
                 return None
@@ -173,7 +173,7 @@ class PostgresServers:
         labels = {**labels_of(self._agent, volume), **self.containers.engine.own_labels}
         async with self._locks[group_id], self.pool.used():
             await self.pool.volume(group_id, volume).attach(
-                labels, self.pool.require_room, adopts=adopts, must_exist=must_exist
+                labels, self.pool.require_space, adopts=adopts, must_exist=must_exist
             )
 
     async def release(self, group_id: str, volume: str, *, keeps: bool) -> None:

@@ -18,13 +18,13 @@ from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.standby import VolumeGroup
-from meshswarm.store.lookups.standby import needs_room, sorted_groups, why_cannot_start
+from meshswarm.store.lookups.standby import needs_capacity, sorted_groups, why_cannot_start
 from meshswarm.store.lookups.volume_transfers import tasks_beside
 from meshswarm.store.lookups.volumes import slot_of
 from meshswarm.store.view import View
 
 
-def lack_of_room(view: View, row: VolumeGroup, node_id: NodeId) -> str:
+def lack_of_capacity(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     """Return what another node lacks for the volume group's tasks, as a clause; "" if they fit."""
     if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
         return lack
@@ -71,7 +71,7 @@ def lack_after_loss(view: View, row: VolumeGroup, node_id: NodeId) -> str:
 
 def any_lack(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     """Return what the node lacks for a move now, or for a takeover later; "" if nothing."""
-    return lack_of_room(view, row, node_id) or lack_after_loss(view, row, node_id)
+    return lack_of_capacity(view, row, node_id) or lack_after_loss(view, row, node_id)
 
 
 def lack_everywhere(found: Iterable[str]) -> str:
@@ -93,7 +93,7 @@ def lack_on_primary(view: View, row: VolumeGroup) -> str:
 
 def _may_lack(view: View, row: VolumeGroup) -> bool:
     """Return whether other tasks, or co-located services, can keep the group off a node."""
-    return needs_room(view, row) or len(company_of(view, row)[0]) > len(row.services)
+    return needs_capacity(view, row) or len(company_of(view, row)[0]) > len(row.services)
 
 
 def _lack_of_company(view: View, row: VolumeGroup, node_id: NodeId) -> str:

@@ -75,7 +75,7 @@ def imagined(offer: NodeOffer, name: str) -> Node:
     )
 
 
-class Room:
+class FreeCapacity:
     """Answers questions about the free capacity for tasks in one view."""
 
     def __init__(self, view: View, now_ms: int) -> None:

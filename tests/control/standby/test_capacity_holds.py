@@ -1,4 +1,5 @@
-"""Whatever fills the nodes, and whichever of them fails, a database ends up where it has room."""
+"""Whatever fills the nodes, and whichever of them fails, a database ends up where it has
+capacity."""
 
 from random import Random
 
@@ -25,7 +26,7 @@ from meshswarm.store.topics.standby import (
     RestoreSnapshot,
 )
 from tests.control.rollouts.test_held_back import reserving
-from tests.control.standby.test_room import DRAIN, HOST_PORT
+from tests.control.standby.test_capacity import DRAIN, HOST_PORT
 from tests.support.builders import service_spec
 from tests.support.seeds import sampled
 from tests.support.standby_world import (
@@ -170,7 +171,7 @@ def _on_b_without_a(world):
     return {name for name, node in world.running().items() if node == "b"}
 
 
-def test_a_database_that_has_given_up_claims_no_room():
+def test_a_database_that_has_given_up_claims_no_capacity():
     failing = _database("two", 5, restart=RestartPolicy(max_attempts=1))
     world = _two_nodes([_database("one", 5)], [failing])
     for _ in range(2):
@@ -186,7 +187,7 @@ def test_a_second_database_comes_before_the_worker_of_the_first():
 
 
 @pytest.mark.parametrize("first", DATABASES)
-def test_the_more_important_of_two_lost_databases_gets_the_room(first):
+def test_the_more_important_of_two_lost_databases_gets_the_capacity(first):
     databases = [_database(name, 4, priority=int(name == first)) for name in DATABASES]
     world = _two_nodes(databases, [_app(4, priority=1)])
     assert {f"{first}.1", "app.1"} == _on_b_without_a(world)
@@ -208,7 +209,7 @@ def test_a_displaced_database_takes_its_more_important_worker_along():
 
 @pytest.mark.parametrize("streams", [False, True])
 @pytest.mark.parametrize("kind", [EagerWorld, RestlessWorld])
-def test_a_more_important_task_of_a_drained_node_takes_no_room_at_the_switch(kind, streams):
+def test_a_more_important_task_of_a_drained_node_takes_no_capacity_at_the_switch(kind, streams):
     database = _database("one", 4, standby=StandbyPolicy(streams=streams))
     world = _two_nodes([database, _app(4, "vip", priority=1)], [_app(4, priority=1)], kind)
     world.do(DRAIN)
@@ -216,7 +217,7 @@ def test_a_more_important_task_of_a_drained_node_takes_no_room_at_the_switch(kin
     assert {"one.1": "b", "vip.1": "a", "app.1": "b"} == world.running()
 
 
-def test_the_release_of_one_database_does_not_take_the_room_of_another_in_a_takeover():
+def test_the_release_of_one_database_does_not_take_the_capacity_of_another_in_a_takeover():
     old = [_database(name, 2) for name in DATABASES]
     world = _two_nodes(
         [*old, _app(4, "x", restart=RestartPolicy(condition=RestartCondition.NONE))], [_app(2)]
@@ -226,7 +227,9 @@ def test_the_release_of_one_database_does_not_take_the_room_of_another_in_a_take
 
 
 @pytest.mark.parametrize("growing", DATABASES)
-def test_a_release_does_not_take_the_room_that_a_lesser_task_makes_for_another_database(growing):
+def test_a_release_does_not_take_the_capacity_that_a_lesser_task_makes_for_another_database(
+    growing,
+):
     on_b = [_app(2), _app(6, "spare", priority=-1)]
     once = _app(2, "x", restart=RestartPolicy(condition=RestartCondition.NONE))
     world = _two_nodes([*(_database(name, 3) for name in DATABASES), once], on_b)
@@ -237,7 +240,7 @@ def test_a_release_does_not_take_the_room_that_a_lesser_task_makes_for_another_d
 
 
 @pytest.mark.parametrize(("arriving", "growing"), [DATABASES, DATABASES[::-1]])
-def test_a_paused_release_does_not_take_the_room_that_is_made_for_a_database(arriving, growing):
+def test_a_paused_release_does_not_take_the_capacity_that_is_made_for_a_database(arriving, growing):
     world = EagerWorld(A, B)
     world.deploy(*(_database(name, 0) for name in DATABASES))
     primary, other = (A, B) if world.running()[f"{arriving}.1"] == "a" else (B, A)
@@ -306,7 +309,7 @@ def test_a_displaced_database_leaves_its_worker_behind_if_only_one_of_them_fits(
     assert ("b", 1) == (world.running()["one.1"], world.row.takeovers)
 
 
-def test_a_crash_does_not_give_the_room_of_a_database_with_a_worker_to_a_waiting_takeover():
+def test_a_crash_does_not_give_the_capacity_of_a_database_with_a_worker_to_a_waiting_takeover():
     worker = reserving(stateful("worker", "two", standby=None), 1)
     world = _two_nodes([_database("one", 4)], [_database("two", 5), worker])
     assert {"two.1", "worker.1"} == _on_b_without_a(world)
@@ -322,7 +325,7 @@ def test_a_replica_that_is_lost_with_the_primary_keeps_no_other_from_making_way(
     assert "one.1" in _on_b_without_a(world)
 
 
-def test_the_worker_of_a_stopped_database_takes_its_room_only_once():
+def test_the_worker_of_a_stopped_database_takes_its_capacity_only_once():
     worker = reserving(stateful("worker", "two", standby=None), 3)
     world = _two_nodes([_database("one", 3)], [_database("two", 1), worker])
     world.deploy(_database("two", 1, replicas=0))
@@ -346,7 +349,7 @@ def test_a_drain_that_has_turned_back_pauses_before_it_stops_the_database_again(
 
 
 @pytest.mark.parametrize("depends", [False, True])
-def test_a_rollback_with_data_counts_on_the_room_that_the_rest_of_the_stack_gives_up(depends):
+def test_a_rollback_with_data_counts_on_the_capacity_that_the_rest_of_the_stack_gives_up(depends):
     def stack(db, web):
         after = (Dependency(service="s_db", condition=Condition.STARTED),) if depends else ()
         app = _app(web, "s_web", stack="s", constraints=_only_on(A), depends_on=after)
@@ -401,7 +404,7 @@ def test_why_says_that_a_task_waits_for_a_synchronous_copy(
 
 
 @pytest.mark.parametrize("event", ["crash", "release"])
-def test_a_stream_that_cannot_move_keeps_its_room_while_it_restarts(event):
+def test_a_stream_that_cannot_move_keeps_its_capacity_while_it_restarts(event):
     world = _without_synchronous_copy()
     database = world.view.find_service("one")
     for number in range(4):
@@ -424,7 +427,7 @@ def test_a_stream_without_a_working_standby_makes_way_for_a_more_important_one()
     assert {"one.1"} == _on_b_without_a(world)
 
 
-def test_a_primary_that_never_prepares_its_volume_group_counts_its_room_only_once():
+def test_a_primary_that_never_prepares_its_volume_group_counts_its_capacity_only_once():
     world = _two_nodes([_database("one", 4), _app(3, lost_after_s=120)], [_app(1, "x")])
     world.slow.add(B.id)
     world.kill(A)

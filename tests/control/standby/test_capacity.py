@@ -1,11 +1,11 @@
-"""A volume group does not go to a node that has no room for its tasks."""
+"""A volume group does not go to a node that has no capacity for its tasks."""
 
 from unittest.mock import AsyncMock
 
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.stacks.rollback import _check_room
+from meshswarm.actions.stacks.rollback import _check_capacity
 from meshswarm.actions.standby.takeovers import _check_move, plan_takeover
 from meshswarm.cli.cluster.summary import summary
 from meshswarm.control.nodes.kept_tasks import why_node_stays
@@ -94,12 +94,12 @@ def _found(world):
     return [one.text for one in findings(world.view, world.now_ms) if one.is_trouble]
 
 
-def test_a_node_with_room_gets_the_copy():
+def test_a_node_with_capacity_gets_the_copy():
     world = _crowded(B)
     assert ("c", []) == (world.standbys(), _found(world))
 
 
-def test_a_copy_without_room_stays_if_no_node_has_any_and_is_no_protection():
+def test_a_copy_without_capacity_stays_if_no_node_has_any_and_is_no_protection():
     world = _crowded(B, C)
     assert "b" == world.standbys()
     assert [f"{WEAK}: the tasks with data fit on no standby, since {LACKS}"] == _found(world)
@@ -118,14 +118,14 @@ def test_tasks_that_would_make_way_do_not_count():
 
 
 @pytest.mark.parametrize("command", [DRAIN, symptoms_report(A, ConditionKind.LINK)])
-def test_tasks_are_not_stopped_for_a_standby_without_room(command):
+def test_tasks_are_not_stopped_for_a_standby_without_capacity(command):
     world = _crowded(B, C)
     world.do(command)
     world.wait(5_000)
     assert (None, "a") == (world.row.takeover, world.running().get("db.1"))
 
 
-def test_a_drain_says_what_keeps_the_volume_group_and_goes_on_once_there_is_room():
+def test_a_drain_says_what_keeps_the_volume_group_and_goes_on_once_there_is_capacity():
     world = _crowded(B, C)
     world.do(DRAIN)
     stays = f"a has data, and its standby cannot start the tasks, since {LACKS}; see"
@@ -136,7 +136,7 @@ def test_a_drain_says_what_keeps_the_volume_group_and_goes_on_once_there_is_room
     assert "b" == world.running()["db.1"]
 
 
-def test_a_move_to_a_node_without_room_is_refused():
+def test_a_move_to_a_node_without_capacity_is_refused():
     world = _crowded(B)
     with pytest.raises(Conflict, match=f"data cannot move to b: {LACKS}") as refused:
         _check_move(world.view, world.row, world.view.nodes[B.id], force=False)
@@ -167,14 +167,14 @@ def test_a_lost_primary_keeps_a_volume_group_that_its_standby_cannot_run():
     assert (None, "a") == (world.row.takeover, world.running()["db.1"])
 
 
-def test_a_waiting_takeover_goes_on_once_there_is_room():
+def test_a_waiting_takeover_goes_on_once_there_is_capacity():
     world = _crowded(B, C)
     _lose_primary(world)
     world.deploy(_filler(B, replicas=0))
     assert "b" == world.running()["db.1"]
 
 
-async def test_a_user_may_take_a_volume_group_over_to_a_node_without_room_and_is_warned():
+async def test_a_user_may_take_a_volume_group_over_to_a_node_without_capacity_and_is_warned():
     world = _crowded(B, C)
     _lose_primary(world)
     plan = await plan_takeover(AsyncMock(read=AsyncMock(return_value=world.view)), "data")
@@ -205,7 +205,7 @@ def test_a_shutdown_during_such_a_release_starts_the_old_version():
 
 @pytest.mark.parametrize("priority", [0, 1])
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_other_tasks_of_the_primary_do_not_take_the_room_on_the_standby(is_lost, priority):
+def test_other_tasks_of_the_primary_do_not_take_the_capacity_on_the_standby(is_lost, priority):
     world = StandbyWorld()
     world.deploy(_filler(C, replicas=0, priority=priority))
     world.deploy(stateful("db", "data", reservations=HALF))
@@ -232,7 +232,7 @@ def test_a_release_without_a_node_is_not_called_healthy():
     assert "a slot still waits for a node" in said(world)
 
 
-def test_a_shutdown_saves_the_last_writes_even_without_room():
+def test_a_shutdown_saves_the_last_writes_even_without_capacity():
     world = _crowded(B, C)
     _shut_primary_down(world)
     assert (B.id, 0) == (world.row.primary, world.row.last_switch.lost_ms)
@@ -279,7 +279,7 @@ def test_the_old_version_takes_over_if_the_primary_is_lost_while_it_fetches_a_la
     assert "b" == world.running()["db.1"]
 
 
-def test_a_standby_with_room_for_only_one_of_two_volume_groups_is_no_protection_for_the_other():
+def test_a_standby_with_capacity_for_only_one_of_two_volume_groups_is_no_protection_for_the_other():
     (warning,) = (one for one in _found(_with_two_groups()) if "three managers" not in one)
     assert f"fit on no standby, since {LACKS} after a takeover of" in warning
 
@@ -308,21 +308,21 @@ def test_status_names_a_release_that_fits_nowhere():
     assert "the new version cannot start: its volume data is on a, which" in trouble
 
 
-def test_a_rollback_with_data_needs_room_for_all_volume_groups_of_the_node():
+def test_a_rollback_with_data_needs_capacity_for_all_volume_groups_of_the_node():
     world = _with_two_groups()
 
     def check(*amounts):
         pairs = zip(("one", "two"), amounts, strict=True)
         specs = (stateful(x, f"{x}-data", stack="shop", reservations=size) for x, size in pairs)
         stack = StackSpec(name="shop", services=tuple(specs))
-        _check_room(world.view, list(world.view.volume_sets.values()), stack)
+        _check_capacity(world.view, list(world.view.volume_sets.values()), stack)
 
     check(MOST, Resources())
     with pytest.raises(Conflict, match="since a has less than 10 GiB of memory unreserved"):
         check(MOST, HALF)
 
 
-def test_a_volume_group_without_room_returns_to_its_node_after_a_reboot():
+def test_a_volume_group_without_capacity_returns_to_its_node_after_a_reboot():
     world = _crowded(B, C)
     _shut_primary_down(world)
     world.kill(A)
@@ -336,7 +336,7 @@ def test_a_volume_group_without_room_returns_to_its_node_after_a_reboot():
     assert ("a", 0) == (world.running()["db.1"], world.row.last_switch.lost_ms)
 
 
-def test_the_newest_copy_goes_on_from_a_full_standby_to_one_with_room():
+def test_the_newest_copy_goes_on_from_a_full_standby_to_one_with_capacity():
     world = StandbyWorld()
     world.deploy(stateful("db", "data", standby=TWO_COPIES, reservations=HALF))
     world.deploy(_filler(B))
@@ -347,7 +347,7 @@ def test_the_newest_copy_goes_on_from_a_full_standby_to_one_with_room():
     assert [B.id, C.id] == [one.target for one in world.row.history]
 
 
-def test_a_stream_waits_for_room_beside_its_synchronous_copy():
+def test_a_stream_waits_for_capacity_beside_its_synchronous_copy():
     world = _crowded(standby=STREAMS, reservations=HALF)
     world.do(naming(world, B))
     world.deploy(_filler(B))
@@ -382,7 +382,7 @@ def test_a_volume_group_that_has_made_way_moves_to_its_standby():
     assert {"db.1": "b", "on-a.1": "a"} == world.running()
 
 
-def test_of_two_lost_volume_groups_the_one_without_room_waits_for_its_node():
+def test_of_two_lost_volume_groups_the_one_without_capacity_waits_for_its_node():
     world = _with_two_groups()
     world.kill(A)
     world.wait(15_000)
@@ -393,7 +393,7 @@ def test_of_two_lost_volume_groups_the_one_without_room_waits_for_its_node():
     assert {A.id, B.id} == {row.primary for row in world.view.volume_sets.values()}
 
 
-def test_a_new_leader_goes_on_with_a_takeover_that_waits_for_room():
+def test_a_new_leader_goes_on_with_a_takeover_that_waits_for_capacity():
     world = _crowded(B, C)
     _lose_primary(world)
     world.change_leader()
@@ -425,7 +425,7 @@ def test_ports_rules_and_budgets_close_a_standby_too(own, other):
     assert "c" == world.standbys()
 
 
-def test_room_is_not_said_to_suffice_for_a_copy_that_is_too_old():
+def test_capacity_is_not_said_to_suffice_for_a_copy_that_is_too_old():
     world = _crowded(B, C)
     world.kill(A)
     world.wait(15_000)
@@ -434,7 +434,7 @@ def test_room_is_not_said_to_suffice_for_a_copy_that_is_too_old():
     assert "you must then confirm with `meshswarm volume takeover data`" in said(world)
 
 
-def test_the_refused_removal_of_a_primary_promises_no_takeover_without_room():
+def test_the_refused_removal_of_a_primary_promises_no_takeover_without_capacity():
     world = _crowded(B, C)
     _lose_primary(world)
     (reason,) = groups_keeping(world.view, A.id)
