@@ -5,14 +5,14 @@ from collections.abc import Collection, Iterable, Sequence
 
 from attrs import evolve, frozen
 
+from meshswarm.actions.checks.colocation import groups_with, names_in
 from meshswarm.actions.checks.standby import volumes_changing
-from meshswarm.actions.checks.ties import groups_with, names_in
 from meshswarm.actions.events import Tell, note, warn, warning
 from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.client import Client
+from meshswarm.control.colocation.finding import ColocatedGroup
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.wanted import volumes_in
-from meshswarm.control.ties.finding import Group
 from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, Unavailable
 from meshswarm.features.compose_projects.decide import old_project
 from meshswarm.features.compose_projects.messages import MAX_ITEMS, Question
@@ -72,8 +72,12 @@ async def locate(
         return Located(specs=tuple(specs))
     specs = [_with_special_files(view, spec, at_paths) for spec in specs]
     groups = groups_with(view, specs, gone)
-    tied = {name for group in groups for name in group.names}
-    groups += [Group(members=(spec,), ties=()) for spec in specs if spec.name not in tied]
+    colocated = {name for group in groups for name in group.names}
+    groups += [
+        ColocatedGroup(members=(spec,), colocations=())
+        for spec in specs
+        if spec.name not in colocated
+    ]
     own = {spec.name for spec in specs}
     found = bindings(view, groups, own, looks)
     warn(tell, found.warnings)

@@ -2,11 +2,11 @@
 
 from collections.abc import Collection, Iterable
 
+from meshswarm.control.colocation.groups import groups_in
 from meshswarm.control.scheduling.company import needed_by
 from meshswarm.control.scheduling.preempt import is_made_way_for
 from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.services.idle_slots import drained_nodes
-from meshswarm.control.ties.groups import groups_in
 from meshswarm.control.volumes.host_volumes import was_forgotten
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import TOGETHER

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterator
 
-from meshswarm.control.ties.groups import all_groups, specs_in
+from meshswarm.control.colocation.groups import all_groups, specs_in
 from meshswarm.store.lookups.standby import members_of, takes_capacity
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View

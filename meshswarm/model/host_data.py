@@ -15,7 +15,7 @@ SHARED_PATHS = "meshswarm.shared-paths"
 """The label of a service that lists, with commas, the paths that are the same on all hosts."""
 
 TOGETHER = "meshswarm.together"
-"""The label whose value `false` takes a service out of its group (`control.ties`)."""
+"""The label whose value `false` takes a service out of its group (`control.colocation`)."""
 
 SPECIAL_FILES = "meshswarm.special-files"
 """The label with the paths at which a deploy has found a socket, a pipe or a device."""

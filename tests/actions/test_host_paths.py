@@ -1,11 +1,11 @@
-"""A deploy finds the host that has a service's data, and says what ties services together."""
+"""A deploy finds the host that has a service's data, and says what co-locates services."""
 
 from types import SimpleNamespace
 
 import pytest
 
+from meshswarm.actions.checks.colocation import check_colocation, warn_of_apart
 from meshswarm.actions.checks.effect import volume_warnings
-from meshswarm.actions.checks.ties import check_ties, warn_of_apart
 from meshswarm.actions.host_paths import locate
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.mesh.requests import Reply
@@ -58,7 +58,7 @@ async def test_a_service_starts_where_its_path_has_content_or_was_prepared(conte
     assert (hosts.where(), said) == ({"c"}, "note: shop_db.1 starts on c, which has /srv/db")
 
 
-async def test_tied_services_follow_the_data_of_one_of_them():
+async def test_colocated_services_follow_the_data_of_one_of_them():
     web = "volumes: ['/srv/db/uploads:/up']"
     hosts, _ = await deployed({"b": {"/srv/db": "data"}}, db=DB, web=web)
     assert hosts.where() == {"b"}
@@ -106,7 +106,7 @@ async def test_nobody_is_asked_about_a_path_whose_node_is_known():
 
 def checked(hosts, top="", name="shop", **services):
     said = []
-    check_ties(hosts.view, stack_of(top, name, **services).services, (), said.append)
+    check_colocation(hosts.view, stack_of(top, name, **services).services, (), said.append)
     return "\n".join(map(str, said))
 
 
@@ -137,7 +137,7 @@ def test_a_network_by_hand_is_refused_if_another_stack_is_pinned_elsewhere():
         checked(hosts, top, web=f"networks: [proxy], {on('c')}")
 
 
-def test_a_tie_is_refused_if_the_data_is_on_two_nodes_or_on_an_excluded_one():
+def test_a_colocation_is_refused_if_the_data_is_on_two_nodes_or_on_an_excluded_one():
     hosts, volumes = Hosts(), "volumes: {one: {}, two: {}}"
     one, two = "volumes: ['one:/data']", "volumes: ['two:/data']"
     hosts.deploy(volumes, db=f"{one}, {on('a')}", cache=f"{two}, {on('b')}")
@@ -153,7 +153,7 @@ def test_a_stack_that_runs_apart_already_can_still_be_released():
     assert checked(hosts, SUBNET, **services).startswith("warning: shop_db and shop_web must run")
 
 
-def test_services_that_a_new_label_ties_are_named_while_they_run_apart():
+def test_services_that_a_new_label_colocates_are_named_while_they_run_apart():
     hosts, said, host = Hosts(), [], "network_mode: host"
     hosts.deploy(web=f"{host}, x-meshswarm: {{placement: {{together: false}}}}", db=host)
     hosts.deploy(web=host, db=host)

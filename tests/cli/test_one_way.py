@@ -132,7 +132,7 @@ def test_other_options_for_the_volume_of_another_service_are_refused(cluster):
         before.check_services(cluster.view, [other], print)
 
 
-def test_a_tied_task_that_runs_apart_is_warned_of_its_unnamed_volumes(cluster):
+def test_a_colocated_task_that_runs_apart_is_warned_of_its_unnamed_volumes(cluster):
     beside = "image: web, volumes: [/cache], network_mode: host, depends_on: [db]"
     db = f"{PLAIN}, network_mode: host"
     assert 0 == cluster.deploy(db=PLAIN, web="image: web, volumes: [/cache]")

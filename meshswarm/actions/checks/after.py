@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Sequence
 
+from meshswarm.actions.checks.colocation import warn_of_apart
 from meshswarm.actions.checks.effect import volume_warnings
 from meshswarm.actions.checks.network_warnings import (
     far_apart,
@@ -11,7 +12,6 @@ from meshswarm.actions.checks.network_warnings import (
     port_warnings,
     resolver_warnings,
 )
-from meshswarm.actions.checks.ties import warn_of_apart
 from meshswarm.actions.events import Tell, note, warn, warning
 from meshswarm.control.standby.candidates import takers_of
 from meshswarm.control.standby.capacity import lack_after_loss, lack_everywhere

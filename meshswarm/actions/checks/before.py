@@ -9,11 +9,11 @@ from contextlib import asynccontextmanager
 
 from attrs import evolve
 
+from meshswarm.actions.checks.colocation import changes_colocation, check_colocation, names_in
 from meshswarm.actions.checks.effect import Effect, effect_of, shared_volumes
 from meshswarm.actions.checks.network_changes import needs_check, refuse_stuck
 from meshswarm.actions.checks.routes import check_routes, check_routes_of
 from meshswarm.actions.checks.standby import check_standby
-from meshswarm.actions.checks.ties import changes_ties, check_ties, names_in
 from meshswarm.actions.events import Tell, warn
 from meshswarm.client import Client
 from meshswarm.errors import Conflict
@@ -66,7 +66,7 @@ def check_stack(view: View, stack: StackSpec, tell: Tell) -> None:
     refuse_changed_volumes(view, stack.services, stack.jobs)
     if needs_check(view, stack):
         refuse_stuck(view, stack)
-    check_ties(view, specs_of(stack), names_in(view, stack.name), tell)
+    check_colocation(view, specs_of(stack), names_in(view, stack.name), tell)
     check_standby(view, specs_of(stack), names_in(view, stack.name), tell)
     _tell_effect(effect_of(view, specs_of(stack), stack.name), stack.services, tell)
 
@@ -86,8 +86,8 @@ def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None
             part = StackSpec(name=spec.stack or "", services=(spec,))
             if needs_check(view, part):
                 refuse_stuck(view, part, is_whole=False)
-        if present is None or changes_ties(present.spec, spec):
-            check_ties(view, [spec], (), tell, is_whole=False)
+        if present is None or changes_colocation(present.spec, spec):
+            check_colocation(view, [spec], (), tell, is_whole=False)
     if specs:
         check_standby(view, specs, (), tell)
         _tell_effect(effect_of(view, specs), specs, tell)

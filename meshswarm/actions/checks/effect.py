@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from attrs import evolve, frozen
 
+from meshswarm.actions.checks.colocation import groups_with
 from meshswarm.actions.checks.network_warnings import in_words
-from meshswarm.actions.checks.ties import groups_with
-from meshswarm.control.ties.groups import data_of, specs_in
+from meshswarm.control.colocation.groups import data_of, specs_in
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.formats.placeholders import differs_by_task, partly_filled
 from meshswarm.formats.wording import count, listed

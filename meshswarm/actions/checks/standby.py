@@ -2,8 +2,15 @@
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from meshswarm.actions.checks.ties import MOST_NAMED, has_several_hosts
+from meshswarm.actions.checks.colocation import MOST_NAMED, has_several_hosts
 from meshswarm.actions.events import Tell, note, warning
+from meshswarm.control.colocation.finding import (
+    ColocatedGroup,
+    groups_of,
+    most_replicas,
+    partners_of,
+)
+from meshswarm.control.colocation.groups import specs_in
 from meshswarm.control.scheduling.filters import BY_NODE, first_refusal, offers_runtime
 from meshswarm.control.scheduling.loads import Load
 from meshswarm.control.standby.candidates import can_run
@@ -15,8 +22,6 @@ from meshswarm.control.standby.wanted import (
     volumes_in,
     wishes_of,
 )
-from meshswarm.control.ties.finding import Group, groups_of, most_replicas, partners_of
-from meshswarm.control.ties.groups import specs_in
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict
 from meshswarm.features.standby.launch import faults_of
@@ -52,7 +57,9 @@ class _Layout:
 
     def __init__(self, view: View, specs: Sequence[ServiceSpec]) -> None:
         found = groups_of(specs, view.networks.keys())
-        self.groups: Mapping[str, Group] = {name: one for one in found for name in one.names}
+        self.groups: Mapping[str, ColocatedGroup] = {
+            name: one for one in found for name in one.names
+        }
         self.view, self.specs = view, specs
         self.wishes = wishes_of(specs, self.groups).settled(view, self._is_released)
         self.holders: dict[str, set[NodeId]] = {}

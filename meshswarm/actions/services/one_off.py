@@ -12,7 +12,7 @@ from itertools import count
 
 from attrs import evolve
 
-from meshswarm.actions.checks.ties import groups_with
+from meshswarm.actions.checks.colocation import groups_with
 from meshswarm.actions.events import Tell, ignore, info
 from meshswarm.actions.files import put, with_templates
 from meshswarm.actions.host_paths import bindings_from_compose, locate
@@ -29,8 +29,8 @@ from meshswarm.actions.waiting.wait import TABLES, WAIT_S, latest_of, views
 from meshswarm.client import Client
 from meshswarm.compose.convert.files import Content
 from meshswarm.compose.load import Loaded
+from meshswarm.control.colocation.groups import tasks_named
 from meshswarm.control.services.dependencies import runs_to_its_end
-from meshswarm.control.ties.groups import tasks_named
 from meshswarm.control.volumes.host_volumes import data_for
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
 from meshswarm.model.entry import ENTRY

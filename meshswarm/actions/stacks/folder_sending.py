@@ -14,7 +14,7 @@ from typing import cast
 
 from attrs import evolve
 
-from meshswarm.actions.checks.ties import names_in
+from meshswarm.actions.checks.colocation import names_in
 from meshswarm.actions.events import Tell, info, note, warn, warning
 from meshswarm.actions.images.delivery import Delivery, keepers_for
 from meshswarm.actions.images.scope import scope_of

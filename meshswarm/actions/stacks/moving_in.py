@@ -15,8 +15,8 @@ from attrs import evolve
 from meshswarm.actions.builds.choice import changed_builds
 from meshswarm.actions.checks import before
 from meshswarm.actions.checks.before import check_rights
+from meshswarm.actions.checks.colocation import names_in
 from meshswarm.actions.checks.standby import volumes_changing
-from meshswarm.actions.checks.ties import names_in
 from meshswarm.actions.events import Event, Notice, Tell, ignore, info, note, warning
 from meshswarm.actions.host_paths import with_bindings
 from meshswarm.actions.registries.deploying import resolved_stack, take_logins

@@ -6,8 +6,8 @@ from contextlib import suppress
 
 from attrs import Factory, define, evolve
 
+from meshswarm.actions.checks.colocation import names_in
 from meshswarm.actions.checks.effect import effect_of
-from meshswarm.actions.checks.ties import names_in
 from meshswarm.actions.events import Tell, ignore, info, note, warning
 from meshswarm.actions.registries.pins import Unresolved
 from meshswarm.actions.registries.resolving import resolve_digests

@@ -9,7 +9,7 @@ from meshswarm.actions.services import verbs
 from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.actions.volumes.survey import remove, survey
 from meshswarm.client import Client
-from meshswarm.control.ties.groups import specs_in
+from meshswarm.control.colocation.groups import specs_in
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.features.compose_projects.messages import Question

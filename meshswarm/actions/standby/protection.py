@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from attrs import evolve
 
 from meshswarm.actions.checks import before
+from meshswarm.actions.checks.colocation import MOST_NAMED, check_colocation, names_in
 from meshswarm.actions.checks.standby import HELP, faults_of_member, new_faults
-from meshswarm.actions.checks.ties import MOST_NAMED, check_ties, names_in
 from meshswarm.actions.events import Tell, ignore, note, warning
 from meshswarm.actions.registries.pins import pinned
 from meshswarm.actions.registries.resolving import resolve_digests
@@ -22,13 +22,13 @@ from meshswarm.actions.standby.naming import can_get_names, left_by_down, named,
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_folders import with_services
 from meshswarm.compose.load import Loaded
+from meshswarm.control.colocation.finding import most_replicas
+from meshswarm.control.colocation.groups import specs_in
 from meshswarm.control.scheduling.filters import suits
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fits
 from meshswarm.control.scheduling.loads import UNOCCUPIED
 from meshswarm.control.scheduling.units import Unit
 from meshswarm.control.standby.wanted import volumes_in
-from meshswarm.control.ties.finding import most_replicas
-from meshswarm.control.ties.groups import specs_in
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.forecast.caveats import writes_data
 from meshswarm.formats.wording import listed
@@ -252,7 +252,7 @@ def _why_apart(view: View, stack: str, specs: Specs, joint: Sequence[ServiceSpec
     """Return why these services cannot have one volume group; "" if they can."""
     everyone, gone = [*specs.values()], names_in(view, stack)
     try:
-        check_ties(view, everyone, gone, ignore)
+        check_colocation(view, everyone, gone, ignore)
     except Conflict as error:
         return error.message
     for _, fault in new_faults(view, everyone, gone):

@@ -8,7 +8,7 @@ from attrs import Factory, define
 
 from meshswarm.cli.disks.prune_plan import size_cell
 from meshswarm.cli.terminal.output import Column, Listing, Row
-from meshswarm.control.ties.groups import specs_in
+from meshswarm.control.colocation.groups import specs_in
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
 from meshswarm.model.host_data import data_paths, is_path, path_of

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 
 from attrs import frozen
 
+from meshswarm.control.colocation.groups import is_apart
 from meshswarm.control.nodes.conditions import has_sound_place
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import is_left_behind, missing
@@ -28,7 +29,6 @@ from meshswarm.control.scheduling.score import shunned
 from meshswarm.control.scheduling.spread_tree import counts_by_path, path_reader
 from meshswarm.control.scheduling.units import single
 from meshswarm.control.services.slots import Slot
-from meshswarm.control.ties.groups import is_apart
 from meshswarm.control.volumes.homes import waits_there
 from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
@@ -304,8 +304,8 @@ def why_here(view: View, task: Task, now_ms: int) -> str:
         return "it stops when all other tasks have left the node" + until
     state = PassState(view, now_ms)
     home = home_of_task(state, task)
-    tied = home if home and home.company else None
-    against = why_nowhere(state, view.spec_of(task).task, task.service_name, home=tied)
+    colocated = home if home and home.company else None
+    against = why_nowhere(state, view.spec_of(task).task, task.service_name, home=colocated)
     if not against and _has_no_better_node(state, task):
         against = "no node that is well takes it"
     return (against or "other tasks of its service go first") + until

@@ -90,5 +90,5 @@ def _has_a_way_out(state: PassState, task: Task) -> bool:
         if other.is_live and other.node_id is not None and other.id != task.id:
             return not view.nodes[other.node_id].is_shutting_down
     home = home_of_task(state, task)
-    tied = home if home and home.company else None
-    return not why_nowhere(state, view.spec_of(task).task, task.service_name, home=tied)
+    colocated = home if home and home.company else None
+    return not why_nowhere(state, view.spec_of(task).task, task.service_name, home=colocated)

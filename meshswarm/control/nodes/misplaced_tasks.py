@@ -6,10 +6,16 @@ They leave like the tasks of a drained node (`drain`). A job's task may finish w
 
 from collections.abc import Iterable
 
+from meshswarm.control.colocation.groups import (
+    all_groups,
+    groups_in,
+    is_apart,
+    rejected_tasks,
+    tasks_in,
+)
 from meshswarm.control.nodes.drain import is_evacuated, meets_constraints
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import alone, is_left_behind, needed_by
-from meshswarm.control.ties.groups import all_groups, groups_in, is_apart, rejected_tasks, tasks_in
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import Task

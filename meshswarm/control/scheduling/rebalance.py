@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from attrs import frozen
 
+from meshswarm.control.colocation.groups import group_of
 from meshswarm.control.nodes.drain import is_leaving, is_misplaced, runs_alone, shunned_by
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import filters_by_load, suits, value_of
@@ -23,7 +24,6 @@ from meshswarm.control.scheduling.loads import More, Occupied, more_of, with_tas
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.score import MEMORY_BYTES, NANO_CPUS, WHOLE
 from meshswarm.control.scheduling.units import Unit
-from meshswarm.control.ties.groups import group_of
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import data_paths

@@ -11,6 +11,7 @@ from operator import attrgetter
 
 from attrs import evolve, frozen
 
+from meshswarm.control.colocation.groups import group_of
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.claims import claims_in
 from meshswarm.control.scheduling.filters import (
@@ -35,7 +36,6 @@ from meshswarm.control.scheduling.priorities import lesser, priority_of
 from meshswarm.control.scheduling.score import Score, Standing, recent_failures
 from meshswarm.control.scheduling.spread_tree import branches, counts_by_path, path_reader
 from meshswarm.control.scheduling.units import NO_SLOT, Unit, single
-from meshswarm.control.ties.groups import group_of
 from meshswarm.control.volumes.home import Home
 from meshswarm.control.volumes.homes import home_of, is_being_left, opened
 from meshswarm.control.volumes.transfer_locks import UNLOCKED, locked_nodes

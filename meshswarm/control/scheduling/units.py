@@ -8,14 +8,14 @@ from collections.abc import Collection, Iterable, Iterator, Set
 
 from attrs import evolve, frozen
 
+from meshswarm.control.colocation.finding import bonded, bonds_of, partners_of
+from meshswarm.control.colocation.groups import groups_in
 from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.services.fallback_spec import fallback_spec
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import Slot, is_halted, slots_of
 from meshswarm.control.standby.wanted import company_of, volumes_in
-from meshswarm.control.ties.finding import bonded, bonds_of, partners_of
-from meshswarm.control.ties.groups import groups_in
 from meshswarm.control.volumes.host_volumes import data_for
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec

@@ -7,12 +7,12 @@ none.
 
 from collections.abc import Iterable, Sequence
 
+from meshswarm.control.colocation.groups import groups_in
 from meshswarm.control.scheduling.occupancy import shortage
 from meshswarm.control.scheduling.priorities import lesser, turn_of
 from meshswarm.control.scheduling.units import Unit, needed_by, unit_of
 from meshswarm.control.standby.candidates import can_run
 from meshswarm.control.standby.wanted import company_of, volumes_in, wishes_in
-from meshswarm.control.ties.groups import groups_in
 from meshswarm.formats.text_codes import CROWDED
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from attrs import evolve
 
+from meshswarm.control.colocation.groups import tasks_named
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.standby.candidates import can_run
 from meshswarm.control.standby.wanted import (
@@ -19,7 +20,6 @@ from meshswarm.control.standby.wanted import (
     volumes_in,
     wishes_in,
 )
-from meshswarm.control.ties.groups import tasks_named
 from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.standby import MAX_HISTORY, Change, Switch, VolumeGroup

@@ -10,8 +10,8 @@ from functools import partial
 
 from attrs import evolve, frozen
 
-from meshswarm.control.ties.finding import Group, partners_of, slots_in, units_of
-from meshswarm.control.ties.groups import groups_in, specs_in
+from meshswarm.control.colocation.finding import ColocatedGroup, partners_of, slots_in, units_of
+from meshswarm.control.colocation.groups import groups_in, specs_in
 from meshswarm.model.host_data import is_shared
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.standby import StandbyPolicy, VolumeGroup
@@ -77,7 +77,7 @@ def wishes_in(view: View) -> Wishes:
     return found.settled(view, partial(_is_released, view))
 
 
-def wishes_of(specs: Sequence[ServiceSpec], groups: Mapping[str, Group]) -> Wishes:
+def wishes_of(specs: Sequence[ServiceSpec], groups: Mapping[str, ColocatedGroup]) -> Wishes:
     """Return the volume groups that these specs ask for. `groups` has the co-located groups."""
     able = list(filter(_can_move, specs))
     wanted: list[Wanted] = []

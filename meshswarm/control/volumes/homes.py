@@ -3,7 +3,7 @@
 A slot goes back to the node whose volumes it used last, and waits for that node until a user
 forgets the volumes. The first slot of another service that mounts the same volume goes there too.
 Further slots start anywhere: each node has its own volume of that name. Co-located services
-(`control.ties`) have one home together.
+(`control.colocation`) have one home together.
 """
 
 import shlex
@@ -12,6 +12,9 @@ from operator import itemgetter
 
 from attrs import evolve
 
+from meshswarm.control.colocation.choice import first_node, node_in_use
+from meshswarm.control.colocation.finding import ColocatedGroup
+from meshswarm.control.colocation.groups import common_nodes, company_in_words, data_of, group_of
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import Refusal, suits
 from meshswarm.control.scheduling.fit import misfit
@@ -22,9 +25,6 @@ from meshswarm.control.scheduling.units import single
 from meshswarm.control.standby.candidates import can_run, is_only_manager, is_open
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.wanted import is_being_joined
-from meshswarm.control.ties.choice import first_node, node_in_use
-from meshswarm.control.ties.finding import Group
-from meshswarm.control.ties.groups import common_nodes, company_in_words, data_of, group_of
 from meshswarm.control.volumes.home import Home
 from meshswarm.control.volumes.host_volumes import data_for, held_by, is_given_up, is_lost
 from meshswarm.ids import NodeId
@@ -80,7 +80,7 @@ def _restarts_by_itself(state: PassState, service: Service, slot: int) -> bool:
 
 
 def _group_home(
-    state: PassState, group: Group, name: str, spec: TaskSpec, liked: Home | None
+    state: PassState, group: ColocatedGroup, name: str, spec: TaskSpec, liked: Home | None
 ) -> Home:
     """Return the node of the named member's group. `liked` is where the slot would rather start."""
     view, company = state.view, company_in_words(group, name)

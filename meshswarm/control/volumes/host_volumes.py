@@ -5,9 +5,9 @@ forgets the volumes. `homes` decides where a slot may start because of them. A p
 which a task writes counts as a volume, and has its path as its name.
 """
 
+from meshswarm.control.colocation.groups import data_of, group_of, tasks_named
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.followers import followers_of
-from meshswarm.control.ties.groups import data_of, group_of, tasks_named
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import data_paths, is_shared
 from meshswarm.model.node import NodeRole, NodeState

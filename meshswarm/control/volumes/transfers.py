@@ -3,12 +3,12 @@
 The agents take the other steps. `transfer_locks` keeps new tasks from starting meanwhile.
 """
 
+from meshswarm.control.colocation.groups import data_of, group_of
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.occupancy import shortage
 from meshswarm.control.scheduling.priorities import lesser
 from meshswarm.control.scheduling.units import unit_of
 from meshswarm.control.standby.shapes import stop_in_order, stop_tasks
-from meshswarm.control.ties.groups import data_of, group_of
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer

@@ -5,8 +5,8 @@ from itertools import filterfalse
 
 from attrs import Factory, define
 
-from meshswarm.control.ties.finding import Group
-from meshswarm.control.ties.groups import data_of, suits_all
+from meshswarm.control.colocation.finding import ColocatedGroup
+from meshswarm.control.colocation.groups import data_of, suits_all
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import listed
@@ -58,7 +58,9 @@ def new_volumes(view: View, specs: Iterable[ServiceSpec]) -> dict[str, list[str]
     return {name: [one for one in some if one not in known] for name, some in found.items()}
 
 
-def bindings(view: View, groups: Iterable[Group], names: Collection[str], looks: Looks) -> Bindings:
+def bindings(
+    view: View, groups: Iterable[ColocatedGroup], names: Collection[str], looks: Looks
+) -> Bindings:
     """Return how to bind the named members of these groups. An untied service is a group too.
 
     :raises Conflict: if several nodes have data, and nothing says which one is meant; or if no
@@ -98,7 +100,7 @@ def _content(looks: Looks, node: Node, name: str) -> Content:
 
 
 def _chosen(
-    view: View, group: Group, paths: Sequence[str], looks: Looks, found: Bindings
+    view: View, group: ColocatedGroup, paths: Sequence[str], looks: Looks, found: Bindings
 ) -> list[Node]:
     """Return a node for each of the first slots, or no nodes if the scheduler may choose."""
     bound, suited, who = data_of(view, group), suits_all(group), listed(group.names, most=3)

@@ -208,14 +208,14 @@ class SpecGuard:
         if others and not is_own and use.endpoint:
             yield f"{spec.name} chooses its own address in the shared network {name}"
         if others:
-            yield from self._by_ties(spec, use, others, is_own=is_own)
+            yield from self._by_sharing(spec, use, others, is_own=is_own)
         short = spec.name.removeprefix(f"{spec.stack}_")
         values = dict.fromkeys(KNOWN, "1") | {".Service.Name": spec.name}
         for text in (short, *use.aliases, str(spec.task.options.get("hostname", ""))):
             if others and self._could_mislead(partly_filled(text, values).lower().rstrip(".")):
                 yield f"other stacks in network {name} would find {spec.name} as {text}"
 
-    def _by_ties(
+    def _by_sharing(
         self, spec: ServiceSpec, use: NetworkUse, others: Iterable[NetworkUse], *, is_own: bool
     ) -> Iterator[str]:
         """Yield how the spec could choose the node of `others`, which are in its network."""

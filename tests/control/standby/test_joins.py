@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 from attrs import evolve
 
+from meshswarm.control.colocation.finding import units_of
 from meshswarm.control.standby import wanted
-from meshswarm.control.ties.finding import units_of
 from meshswarm.model.dependency import Dependency
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.resources import Resources

@@ -121,7 +121,9 @@ def test_the_worker_that_moves_with_a_database_gets_its_capacity_as_the_database
 
 
 @pytest.mark.parametrize(("own", "of_web"), [(0, 10), (10, 0)])
-def test_a_drain_waits_for_free_capacity_for_a_tied_task_since_that_displaces_none(own, of_web):
+def test_a_drain_waits_for_free_capacity_for_a_colocated_task_since_that_displaces_none(
+    own, of_web
+):
     on_host = {"stack": "s", "networks": (NetworkUse(name="host", external=True),)}
     worker = reserving(stateful("s_worker", standby=None, **on_host), 4)
     on_b = [_app(5, constraints=_only_on(B)), _web(0.5, priority=of_web)]

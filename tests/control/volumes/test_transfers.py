@@ -253,7 +253,7 @@ def test_tasks_start_again_when_the_client_of_a_backup_is_gone() -> None:
     assert ["n1"] == world.places()
 
 
-def test_the_plan_has_all_volumes_that_are_tied_together() -> None:
+def test_the_plan_has_all_volumes_that_are_colocated() -> None:
     db, web = database("db", volume(), volume("wal")), database("web", volume("wal"), volume("up"))
     plan = plan_move(World(db, web, database("far", volume("own"))).view, "data", N1.id, N2)
     assert (("data", "up", "wal"), ("db", "web")) == (plan.names, plan.services)

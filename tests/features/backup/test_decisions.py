@@ -161,7 +161,7 @@ def test_a_time_chooses_the_newest_backup_up_to_it():
         planned(world.view, "db", until_ms=world.now_ms - 2 * DAY_MS)
 
 
-def test_from_a_lost_node_tied_data_comes_along_and_excluded_data_starts_empty():
+def test_from_a_lost_node_colocated_data_comes_along_and_excluded_data_starts_empty():
     web = evolve(plain("web", "uploads", "cache"), labels={EXCLUDE: "cache"})
     world = World(web, plain("worker", "uploads", "queue"))
     world.back_up()

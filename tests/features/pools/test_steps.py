@@ -261,7 +261,7 @@ def test_a_pool_with_nodes_is_deleted_only_on_request_and_bad_settings_are_refus
     assert {Availability.ACTIVE} == {one.availability for one in world.view.nodes.values()}
 
 
-def test_a_pool_grows_for_tied_services_that_no_node_takes():
+def test_a_pool_grows_for_colocated_services_that_no_node_takes():
     hosts = Hosts(docker_node("a"))
     hosts.drain("a")
     hosts.deploy("networks: {default: {enable_ipv6: true}}", web="", db="")

@@ -43,11 +43,11 @@ def _next(plan: BackupPlan, schedule: str, last_ms: int) -> int | None:
     return next(cron.fires_after(schedule, plan.timezone, max(last_ms, plan.since_ms)), None)
 
 
-def connected(data: Iterable[Data], ties: Callable[[Data], Iterable[str]]) -> list[list[Data]]:
+def connected(data: Iterable[Data], links: Callable[[Data], Iterable[str]]) -> list[list[Data]]:
     """Group the data. Items of one node form a group if they share a slot or are co-located."""
     groups: list[tuple[set[tuple[NodeId | None, str]], list[Data]]] = []
     for one in data:
-        marks = {(one.node_id, mark) for mark in (*one.slots, *ties(one))}
+        marks = {(one.node_id, mark) for mark in (*one.slots, *links(one))}
         joined = [group for group in groups if group[0] & marks]
         groups = [group for group in groups if not group[0] & marks]
         members = [other for _, others in joined for other in others]

@@ -5,11 +5,11 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import evolve
 
+from meshswarm.control.colocation.groups import groups_in
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fit
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.units import ANY_SLOT, Unit
-from meshswarm.control.ties.groups import groups_in
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.backup.decide.architectures import foreign_arch
 from meshswarm.features.backup.decide.orders import connected, image_nodes, volume_groups_with
@@ -88,18 +88,18 @@ def is_stranded(view: View, data: Data) -> bool:
 
 def groups_of(view: View, data: Sequence[Data]) -> list[list[Data]]:
     """Group the data by restore. From a lost node, all co-located data comes along."""
-    tied = groups_in(view)
+    colocated = groups_in(view)
 
-    def ties(one: Data) -> Iterator[str]:
+    def links(one: Data) -> Iterator[str]:
         yield from volume_groups_with(view, one)
         for slot, spec in _users(view, [one]):
-            yield from tied[spec.name].names if spec.name in tied else ()
+            yield from colocated[spec.name].names if spec.name in colocated else ()
             if spec.task.anchor_service:
                 yield f"{spec.task.anchor_service}.{slot.rpartition('.')[2]}"
 
-    stranded = connected((one for one in data_in(view) if is_stranded(view, one)), ties)
+    stranded = connected((one for one in data_in(view) if is_stranded(view, one)), links)
     present = [one for one in data if one.node_id and not is_lost(view, one.node_id)]
-    return [*(g for g in stranded if any(one in data for one in g)), *connected(present, ties)]
+    return [*(g for g in stranded if any(one in data for one in g)), *connected(present, links)]
 
 
 def plan_restore(

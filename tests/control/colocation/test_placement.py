@@ -1,12 +1,12 @@
-"""Tied services start, stay and move together."""
+"""Co-located services start, stay and move together."""
 
 import cProfile
 
 import pytest
 from attrs import evolve
 
+from meshswarm.control.colocation.groups import groups_in, obstacle
 from meshswarm.control.scheduling.rebalance import plan
-from meshswarm.control.ties.groups import groups_in, obstacle
 from meshswarm.model.task import Reason, TaskState, TaskStatus
 from meshswarm.store.commands import PutStack, RemoveStack, ReportTasks, TaskReport
 from meshswarm.store.topics.nodes import AnnounceShutdown
@@ -84,7 +84,7 @@ def test_a_new_constraint_of_one_member_moves_the_others(hosts):
     assert hosts.where() == {"c"}
 
 
-def test_services_that_ran_apart_meet_at_the_data_once_they_are_tied(hosts):
+def test_services_that_ran_apart_meet_at_the_data_once_they_are_colocated(hosts):
     hosts.deploy("volumes: {data: {}}", web="", db=DB, cache="")
     home = hosts.where("db")
     assert len(hosts.where()) == 3
@@ -92,7 +92,7 @@ def test_services_that_ran_apart_meet_at_the_data_once_they_are_tied(hosts):
     assert hosts.where() == home
 
 
-def test_a_tie_that_no_node_can_keep_strands_no_task(hosts):
+def test_a_colocation_that_no_node_can_keep_strands_no_task(hosts):
     hosts.deploy(SUBNET, web=on("a"), db=on("b"))
     assert (hosts.where("web"), hosts.where("db")) == ({"a"}, {"b"})
 
@@ -196,7 +196,7 @@ def test_tasks_that_cannot_share_a_node_are_an_obstacle(hosts, services, words):
     assert None not in hosts.where()
 
 
-def test_a_task_leaves_a_drained_node_once_its_tie_to_the_data_ends(hosts):
+def test_a_task_leaves_a_drained_node_once_its_colocation_with_the_data_ends(hosts):
     hosts.deploy(WITH_VOLUME, web="", cache="", db=DB)
     (first,) = hosts.where()
     hosts.drain(first)
@@ -206,7 +206,7 @@ def test_a_task_leaves_a_drained_node_once_its_tie_to_the_data_ends(hosts):
 
 
 @pytest.mark.parametrize("body", ["networks: [proxy], ", ""])
-def test_the_work_grows_with_the_number_of_tied_services(body):
+def test_the_work_grows_with_the_number_of_colocated_services(body):
     def calls(size):
         hosts, profile = Hosts(), cProfile.Profile()
         services = {f"s{n}": f"{body}volumes: ['/srv/{n // 2}:/d']" for n in range(size)}

@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import is_
 from typing import cast
 
+from meshswarm.control.colocation.finding import ColocatedGroup, groups_of, most_replicas
 from meshswarm.control.scheduling.filters import suits
 from meshswarm.control.scheduling.loads import fixed_ports
-from meshswarm.control.ties.finding import Group, groups_of, most_replicas
 from meshswarm.ids import NodeId
 from meshswarm.model.host_data import data_paths, is_shared
 from meshswarm.model.node import Availability, Node, NodeState
@@ -22,12 +22,12 @@ from meshswarm.store.view import View
 _LACKING = (Reason.NETWORK_FAILED, Reason.MOUNT_FAILED)
 """The reasons with which a node rejects a task because it lacks a network or a path."""
 
-_recent: Sequence[tuple[object, object, object, Mapping[str, Group]]] = ()
+_recent: Sequence[tuple[object, object, object, Mapping[str, ColocatedGroup]]] = ()
 """A cache of the groups in the last few views, with the three tables that determine them. A pass
 asks for the groups with every task, and these tables seldom change."""
 
 
-def groups_in(view: View) -> Mapping[str, Group]:
+def groups_in(view: View) -> Mapping[str, ColocatedGroup]:
     """Return the group of each service and job that has one, by its name."""
     global _recent
     for services, jobs, networks, found in _recent:
@@ -39,12 +39,14 @@ def groups_in(view: View) -> Mapping[str, Group]:
     return found
 
 
-def all_groups(view: View) -> list[Group]:
+def all_groups(view: View) -> list[ColocatedGroup]:
     """Return each group once."""
     return [group for name, group in groups_in(view).items() if name == group.names[0]]
 
 
-def _kept[T](group: Group, key: str, tables: tuple[object, ...], compute: Callable[[], T]) -> T:
+def _kept[T](
+    group: ColocatedGroup, key: str, tables: tuple[object, ...], compute: Callable[[], T]
+) -> T:
     """Return the last result for this key, or compute it if one of the tables has changed."""
     known = group.known.get(key)
     if known is None or not all(map(is_, known[0], tables, strict=False)):
@@ -59,7 +61,7 @@ def specs_in(view: View) -> list[ServiceSpec]:
     return [*lasting, *(job.spec.service for job in view.jobs.values())]
 
 
-def group_of(view: View, service: Service) -> Group | None:
+def group_of(view: View, service: Service) -> ColocatedGroup | None:
     """Return the group whose node the service's tasks must have; None if they may run anywhere.
 
     A service that may not run on the group's node gets None, so that it can run elsewhere.
@@ -74,7 +76,7 @@ def group_of(view: View, service: Service) -> Group | None:
     return group if any(node is None or suited(node) for node in rows) else None
 
 
-def common_nodes(view: View, group: Group) -> frozenset[NodeId]:
+def common_nodes(view: View, group: ColocatedGroup) -> frozenset[NodeId]:
     """Return the nodes that suit all members, ignoring members that no node suits."""
 
     def compute() -> frozenset[NodeId]:
@@ -85,13 +87,13 @@ def common_nodes(view: View, group: Group) -> frozenset[NodeId]:
     return _kept(group, "nodes", (view.nodes,), compute)
 
 
-def suits_all(group: Group) -> Callable[[Node], bool]:
+def suits_all(group: ColocatedGroup) -> Callable[[Node], bool]:
     """Return a function that tells whether a node meets the constraints of all members."""
     checks = [check for one in group.members if (check := suits(one.task)) is not None]
     return lambda node: all(check(node) for check in checks)
 
 
-def obstacle(group: Group, nodes: Iterable[Node]) -> str:
+def obstacle(group: ColocatedGroup, nodes: Iterable[Node]) -> str:
     """Return which rule of its members forbids that the group runs on one node; "" if none does."""
     if conflict := _conflict(group):
         return conflict
@@ -102,12 +104,12 @@ def obstacle(group: Group, nodes: Iterable[Node]) -> str:
     return "no node suits all of them" + (f" ({named})" if named else "")
 
 
-def _conflict(group: Group) -> str:
+def _conflict(group: ColocatedGroup) -> str:
     """Return why the members' tasks cannot share any node; "" if they can."""
     return _kept(group, "conflict", (), lambda: next(_conflicts(group), ""))
 
 
-def _conflicts(group: Group) -> Iterator[str]:
+def _conflicts(group: ColocatedGroup) -> Iterator[str]:
     lasting = [one for one in group.members if most_replicas(one) and not one.mode.is_job]
     names, ports = set(group.names), PortUsers(lasting)
     for spec in group.members:
@@ -126,13 +128,13 @@ def _conflicts(group: Group) -> Iterator[str]:
                 yield f"{spec.name} and {other.name} both need port {port.published} of their host"
 
 
-def data_of(view: View, group: Group) -> Mapping[NodeId, Sequence[str]]:
+def data_of(view: View, group: ColocatedGroup) -> Mapping[NodeId, Sequence[str]]:
     """Return the volumes and paths for which the members' first slots wait, by their nodes."""
     tables = view.held_volumes, view.nodes, view.services, view.clock_ms
     return _kept(group, "data", tables, lambda: _data_of(view, group))
 
 
-def _data_of(view: View, group: Group) -> dict[NodeId, list[str]]:
+def _data_of(view: View, group: ColocatedGroup) -> dict[NodeId, list[str]]:
     found: dict[NodeId, list[str]] = {}
     for spec in group.members:
         held = view.held_volumes.get(f"{spec.name}.1")
@@ -147,7 +149,7 @@ def _data_of(view: View, group: Group) -> dict[NodeId, list[str]]:
     return found or _unnamed_of(view, group)
 
 
-def _unnamed_of(view: View, group: Group) -> dict[NodeId, list[str]]:
+def _unnamed_of(view: View, group: ColocatedGroup) -> dict[NodeId, list[str]]:
     """Return the first slots with unnamed volumes, by the nodes on which the group can stay."""
     found: dict[NodeId, list[str]] = {}
     for name in group.names:
@@ -169,7 +171,7 @@ def _data_names(spec: ServiceSpec) -> set[str]:
     return {name_for(name, spec.name, "1") for name in names}
 
 
-def tasks_in(view: View, group: Group) -> Iterator[Task]:
+def tasks_in(view: View, group: ColocatedGroup) -> Iterator[Task]:
     """Yield all tasks of the members, also those that have ended."""
     for name in group.names:
         yield from tasks_named(view, name)
@@ -215,7 +217,7 @@ def _has_its_networks_now(view: View, rejected: Task, node_id: NodeId) -> bool:
     return all(use.name in there for use in view.spec_of(rejected).task.networks)
 
 
-def _meeting_point(view: View, group: Group) -> NodeId | None:
+def _meeting_point(view: View, group: ColocatedGroup) -> NodeId | None:
     """Return where the group meets after its members have tried different nodes; else None."""
 
     def compute() -> NodeId | None:
@@ -239,7 +241,7 @@ def _running_on(view: View, name: str) -> set[NodeId]:
     return {t.node_id for t in live if t.node_id and t.status.state is TaskState.RUNNING}
 
 
-def _given_up(view: View, group: Group) -> set[NodeId]:
+def _given_up(view: View, group: ColocatedGroup) -> set[NodeId]:
     """Return the nodes that rejected a member, if it now runs on a node that rejected no member."""
 
     def compute() -> set[NodeId]:
@@ -273,7 +275,7 @@ def is_apart(view: View, task: Task) -> bool:
     return target not in rejections(view, task.service_name)
 
 
-def company_in_words(group: Group, name: str) -> str:
+def company_in_words(group: ColocatedGroup, name: str) -> str:
     """Return with which services a member runs on one node and why, as a part of a sentence."""
     others = [one for one in group.names[:4] if one != name]
     more = f" and {len(group.names) - 4} more" if len(group.names) > 4 else ""

@@ -1,8 +1,9 @@
 """Define which services must share a node.
 
-The scheduler follows volumes, namespaces and affinities by rules of its own. It places a `Group` as
-one. `bonds_of` states the result of both, slot by slot: slots with a common bond move together.
-Volume groups (`units_of`) and moves of volumes (`scheduling.units`) are both derived from it.
+The scheduler follows volumes, namespaces and affinities by rules of its own. It places a
+`ColocatedGroup` as one. `bonds_of` states the result of both, slot by slot: slots with a common
+bond move together. Volume groups (`units_of`) and moves of volumes (`scheduling.units`) are both
+derived from it.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -32,7 +33,7 @@ _OF_ENGINE = frozenset(mode.value for mode in NetworkMode)
 
 
 @frozen(kw_only=True)
-class Tie:
+class Colocation:
     """A reason why some services must run on one node."""
 
     services: tuple[str, ...]
@@ -43,11 +44,11 @@ class Tie:
 
 
 @frozen(kw_only=True)
-class Group:
+class ColocatedGroup:
     """Services and jobs whose tasks all run on one node."""
 
     members: tuple[ServiceSpec, ...]
-    ties: tuple[Tie, ...]
+    colocations: tuple[Colocation, ...]
     known: dict[str, Any] = field(factory=dict, init=False, eq=False, repr=False)
     """The results that `groups` keeps, since every task of every member asks for them."""
 
@@ -59,7 +60,7 @@ class Group:
     @cached_property
     def is_of_host(self) -> bool:
         """Whether some members meet at a path, network or address of their host."""
-        return any(one.is_of_host for one in self.ties)
+        return any(one.is_of_host for one in self.colocations)
 
     def reasons(self, name: str | None = None) -> str:
         """Return why the group, or one member, is co-located, as a part of a sentence."""
@@ -68,33 +69,39 @@ class Group:
     @cached_property
     def _reasons(self) -> dict[str | None, dict[str, None]]:
         found: dict[str | None, dict[str, None]] = {}
-        for tie in self.ties:
-            for name in (None, *tie.services):
-                found.setdefault(name, {})[tie.reason] = None
+        for colocation in self.colocations:
+            for name in (None, *colocation.services):
+                found.setdefault(name, {})[colocation.reason] = None
         return found
 
 
-def groups_of(specs: Iterable[ServiceSpec], spanning: Collection[str] = ()) -> list[Group]:
+def groups_of(specs: Iterable[ServiceSpec], spanning: Collection[str] = ()) -> list[ColocatedGroup]:
     """Return the groups among these services and jobs.
 
     `spanning` are networks that are known to span hosts, besides those that the specs define.
     Global services are in no group, since they run beside every task anyway.
     """
     everyone = sorted(specs, key=attrgetter("name"))
-    able = [one for one in everyone if _can_be_tied(one)]
+    able = [one for one in everyone if _can_be_colocated(one)]
     by_stack = sorted(able, key=_stack_of)
     stacks = [list(some) for _, some in groupby(by_stack, key=_stack_of)]
-    ties = [*_by_networks(able, {*spanning, *_defined_networks(everyone)})]
-    ties += [tie for stack in stacks for tie in (*_by_paths(stack), *_by_host_network(stack))]
-    ties += [tie for stack in stacks for tie in _by_joint_data(stack)]
-    if not ties and not any(one.standby for one in able):
+    colocations = [*_by_networks(able, {*spanning, *_defined_networks(everyone)})]
+    colocations += [
+        colocation
+        for stack in stacks
+        for colocation in (*_by_paths(stack), *_by_host_network(stack))
+    ]
+    colocations += [colocation for stack in stacks for colocation in _by_joint_data(stack)]
+    if not colocations and not any(one.standby for one in able):
         return []
     # The scheduler has rules of its own for these pairs. They join a group so that both agree.
-    further = [tie for stack in stacks for tie in _by_other_rules(stack)]
+    further = [colocation for stack in stacks for colocation in _by_other_rules(stack)]
     by_name = {one.name: one for one in able}
     found = (
-        Group(members=tuple(by_name[name] for name in sorted(names)), ties=tuple(own))
-        for names, own in _connected([*ties, *further])
+        ColocatedGroup(
+            members=tuple(by_name[name] for name in sorted(names)), colocations=tuple(own)
+        )
+        for names, own in _connected([*colocations, *further])
     )
     return [one for one in found if one.is_of_host or _follows_takeovers(one.members)]
 
@@ -108,7 +115,7 @@ def _follows_takeovers(specs: Sequence[ServiceSpec]) -> bool:
 
 
 def bonds_of(
-    spec: ServiceSpec, slot: str, volumes: Iterable[str], groups: Mapping[str, Group]
+    spec: ServiceSpec, slot: str, volumes: Iterable[str], groups: Mapping[str, ColocatedGroup]
 ) -> set[str]:
     """Return the slot's bonds: its volumes, itself, its main container and its co-located group."""
     bonds = {f"volume:{name}" for name in volumes}
@@ -141,7 +148,7 @@ def bonded[Slot: (tuple[str, int], tuple[str, str])](
 
 
 def units_of(
-    specs: Sequence[ServiceSpec], groups: Mapping[str, Group], *, by_affinity: bool = True
+    specs: Sequence[ServiceSpec], groups: Mapping[str, ColocatedGroup], *, by_affinity: bool = True
 ) -> list[list[tuple[ServiceSpec, int]]]:
     """Return each list of slots that must share a node. `groups` has the co-located groups.
 
@@ -170,7 +177,7 @@ def _stack_of(spec: ServiceSpec) -> str:
     return spec.stack or spec.name.rpartition("_")[0]
 
 
-def _can_be_tied(spec: ServiceSpec) -> bool:
+def _can_be_colocated(spec: ServiceSpec) -> bool:
     is_free = spec.mode.is_global or spec.labels.get(TOGETHER, "").lower() == "false"
     return spec.task.runtime is RuntimeKind.DOCKER and spec.backup is None and not is_free
 
@@ -180,8 +187,9 @@ def _defined_networks(specs: Iterable[ServiceSpec]) -> set[str]:
     return {use.name for use in uses if not use.external and not use.why_local}
 
 
-def _by_networks(specs: Sequence[ServiceSpec], spanning: Collection[str]) -> Iterator[Tie]:
-    """Yield a `Tie` for each network within one host that several services use, in any stack."""
+def _by_networks(specs: Sequence[ServiceSpec], spanning: Collection[str]) -> Iterator[Colocation]:
+    """Yield a `Colocation` for each network within one host that several services use, in any
+    stack."""
     users: dict[str, list[str]] = {}
     obstacles: dict[str, str] = {}
     for spec in specs:
@@ -194,11 +202,12 @@ def _by_networks(specs: Sequence[ServiceSpec], spanning: Collection[str]) -> Ite
     for network, names in sorted(users.items()):
         if len(names) > 1 and (network in obstacles or network not in spanning):
             why = obstacles.get(network, "which was made by hand and ends at its host")
-            yield Tie(services=tuple(names), reason=f"are in the network {network}, {why}")
+            yield Colocation(services=tuple(names), reason=f"are in the network {network}, {why}")
 
 
-def _by_paths(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
-    """Yield a `Tie` for each path that one service writes, and others mount wholly or in part."""
+def _by_paths(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
+    """Yield a `Colocation` for each path that one service writes, and others mount wholly or in
+    part."""
     at: dict[str, set[str]] = {}
     below: dict[str, set[str]] = {}
     for spec in stack:
@@ -211,7 +220,7 @@ def _by_paths(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
         around = (at.get(one, ()) for one in _folders_of(path) if not is_of_host(one))
         names = below[path].union(*around)
         if len(names) > 1 and "{{" not in path:
-            yield Tie(services=tuple(sorted(names)), reason=f"share the path {path}")
+            yield Colocation(services=tuple(sorted(names)), reason=f"share the path {path}")
 
 
 def _folders_of(path: str) -> Iterator[str]:
@@ -221,8 +230,8 @@ def _folders_of(path: str) -> Iterator[str]:
         path = path.rpartition("/")[0]
 
 
-def _by_host_network(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
-    """Yield a `Tie` for services that find each other at the addresses of their host.
+def _by_host_network(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
+    """Yield a `Colocation` for services that find each other at the addresses of their host.
 
     A service with several replicas was written for several hosts, so it is left out.
     """
@@ -234,17 +243,17 @@ def _by_host_network(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
         one.name for one in single if "host-gateway" in str(one.task.options.get("extra_hosts"))
     ]
     if len(inside) > 1:
-        yield Tie(services=tuple(inside), reason="meet in the host's network")
+        yield Colocation(services=tuple(inside), reason="meet in the host's network")
     for callers, called in ((inside, listening), (calling, [*inside, *listening])):
         if callers and called and len(names := sorted({*callers, *called})) > 1:
-            yield Tie(services=tuple(names), reason="meet at ports of their host")
+            yield Colocation(services=tuple(names), reason="meet at ports of their host")
 
 
-def _by_joint_data(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
-    """Yield the `Tie` of the services whose volumes are copied as one state."""
+def _by_joint_data(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
+    """Yield the `Colocation` of the services whose volumes are copied as one state."""
     names = tuple(one.name for one in stack if one.standby and one.standby.is_joint)
     if len(names) > 1:
-        yield Tie(services=names, reason="have their data copied at one moment")
+        yield Colocation(services=names, reason="have their data copied at one moment")
 
 
 def _has_host_network(spec: ServiceSpec) -> bool:
@@ -252,21 +261,21 @@ def _has_host_network(spec: ServiceSpec) -> bool:
     return spec.task.network_mode is NetworkMode.HOST or NetworkMode.HOST.value in names
 
 
-def _by_other_rules(stack: Sequence[ServiceSpec]) -> Iterator[Tie]:
-    """Yield a `Tie` for each shared namespace, required affinity and named volume."""
+def _by_other_rules(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
+    """Yield a `Colocation` for each shared namespace, required affinity and named volume."""
     names, single = {one.name for one in stack}, {one.name for one in stack if _is_single(one)}
     volumes: dict[str, dict[str, None]] = {}
-    tie = partial(Tie, is_of_host=False)
+    colocation = partial(Colocation, is_of_host=False)
     for spec in stack:
         if (anchor := spec.task.anchor_service) is not None and anchor in names:
-            yield tie(services=(spec.name, anchor), reason=f"share their {spec.task.shared}")
+            yield colocation(services=(spec.name, anchor), reason=f"share their {spec.task.shared}")
         for name in filter(single.__contains__, partners_of(spec)):
-            yield tie(services=(spec.name, name), reason="have an affinity")
+            yield colocation(services=(spec.name, name), reason="have an affinity")
         for volume in _local_volumes(spec) if spec.name in single else ():
             volumes.setdefault(volume, {})[spec.name] = None
     for volume, users in sorted(volumes.items()):
         if len(users) > 1 and "{{" not in volume:
-            yield tie(services=tuple(users), reason=f"share the volume {volume}")
+            yield colocation(services=tuple(users), reason=f"share the volume {volume}")
 
 
 def partners_of(spec: ServiceSpec) -> list[str]:
@@ -288,18 +297,18 @@ def most_replicas(spec: ServiceSpec) -> int:
     return spec.autoscale.max if spec.autoscale else spec.replicas
 
 
-def _connected(ties: Sequence[Tie]) -> list[tuple[set[str], list[Tie]]]:
+def _connected(colocations: Sequence[Colocation]) -> list[tuple[set[str], list[Colocation]]]:
     """Return the co-located groups, joined directly or through others, each with its reasons."""
     sets: dict[str, set[str]] = {}
-    for tie in ties:
-        touched = [sets.setdefault(name, {name}) for name in tie.services]
+    for colocation in colocations:
+        touched = [sets.setdefault(name, {name}) for name in colocation.services]
         largest = max(touched, key=len)
-        for name in tie.services:
+        for name in colocation.services:
             if (other := sets[name]) is not largest:
                 largest |= other
                 sets |= dict.fromkeys(other, largest)
-    found: dict[int, tuple[set[str], list[Tie]]] = {}
-    for tie in ties:
-        names = sets[tie.services[0]]
-        found.setdefault(id(names), (names, []))[1].append(tie)
+    found: dict[int, tuple[set[str], list[Colocation]]] = {}
+    for colocation in colocations:
+        names = sets[colocation.services[0]]
+        found.setdefault(id(names), (names, []))[1].append(colocation)
     return sorted(found.values(), key=lambda one: min(one[0]))

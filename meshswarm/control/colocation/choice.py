@@ -3,18 +3,18 @@
 from collections import Counter
 from collections.abc import Collection
 
+from meshswarm.control.colocation.finding import ColocatedGroup
+from meshswarm.control.colocation.groups import common_nodes, rejections, tasks_in
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.fit import CAPACITY, fit
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.units import ANY_SLOT, Unit
-from meshswarm.control.ties.finding import Group
-from meshswarm.control.ties.groups import common_nodes, rejections, tasks_in
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.task import TaskState
 
 
-def node_in_use(state: PassState, group: Group, name: str) -> NodeId | None:
+def node_in_use(state: PassState, group: ColocatedGroup, name: str) -> NodeId | None:
     """Return the node where most of the group's tasks run and can stay; None if there is none.
 
     Nodes that have rejected the named member do not count. For all other members, the chosen node
@@ -30,7 +30,9 @@ def node_in_use(state: PassState, group: Group, name: str) -> NodeId | None:
     return found
 
 
-def _node_in_use(state: PassState, group: Group, lacking: Collection[NodeId]) -> NodeId | None:
+def _node_in_use(
+    state: PassState, group: ColocatedGroup, lacking: Collection[NodeId]
+) -> NodeId | None:
     view, common = state.view, common_nodes(state.view, group)
     staying = [
         (task.node_id, task.status.state is TaskState.RUNNING)
@@ -51,7 +53,7 @@ def _keeps_tasks(node: Node) -> bool:
     return node.state is not NodeState.DOWN and node.availability is not Availability.DRAIN
 
 
-def first_node(state: PassState, group: Group, liked: Collection[NodeId]) -> NodeId | None:
+def first_node(state: PassState, group: ColocatedGroup, liked: Collection[NodeId]) -> NodeId | None:
     """Return the best node for a group that runs nowhere; None if no ready node suits all of it.
 
     Prefer the nodes in `liked`. They have data that binds no member, such as external volumes.

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from meshswarm.actions.checks.ties import check_ties
+from meshswarm.actions.checks.colocation import check_colocation
 from meshswarm.errors import Conflict
 from meshswarm.model.node import Availability
 from meshswarm.store.commands import UpdateNode
@@ -25,7 +25,7 @@ def drawn_service(rng, mount):
 def deploy(hosts, rng, mounts):
     services = {name: drawn_service(rng, mount) for name, mount in mounts.items()}
     try:
-        check_ties(hosts.view, stack_of(TOP, **services).services, (), lambda _: None)
+        check_colocation(hosts.view, stack_of(TOP, **services).services, (), lambda _: None)
     except Conflict:
         return
     hosts.deploy(TOP, **services)

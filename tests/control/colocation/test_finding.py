@@ -1,9 +1,9 @@
-"""What ties the services of a file to each other."""
+"""What co-locates the services of a file to each other."""
 
 import pytest
 from attrs import evolve
 
-from meshswarm.control.ties.finding import groups_of
+from meshswarm.control.colocation.finding import groups_of
 from tests.support.one_host import stack_of
 
 SUBNET = "networks: {default: {ipam: {config: [{subnet: 172.28.5.0/24}]}}}"
@@ -13,7 +13,7 @@ HOST = "network_mode: host"
 DATA = "volumes: ['/srv/data:/data']"
 
 
-def tied(*stacks):
+def colocated(*stacks):
     specs = [spec for stack in stacks for spec in stack.services]
     return {
         " ".join(group.names).replace("shop_", ""): group.reasons() for group in groups_of(specs)
@@ -36,8 +36,8 @@ def tied(*stacks):
         ("", "extra_hosts: ['host:host-gateway']", HOST, "meet at ports of their host"),
     ],
 )
-def test_services_that_count_on_one_host_are_tied(top, web, db, reason):
-    ((names, said),) = tied(stack_of(top, web=web, db=db)).items()
+def test_services_that_count_on_one_host_are_colocated(top, web, db, reason):
+    ((names, said),) = colocated(stack_of(top, web=web, db=db)).items()
     assert (names, said.endswith(reason)) == ("db web", True)
 
 
@@ -60,14 +60,14 @@ def test_services_that_count_on_one_host_are_tied(top, web, db, reason):
     ],
 )
 def test_other_services_are_not(web, db):
-    assert tied(stack_of(web=web, db=db)) == {}
+    assert colocated(stack_of(web=web, db=db)) == {}
 
 
-def test_a_network_by_hand_ties_stacks_unless_a_stack_defines_it():
+def test_a_network_by_hand_colocates_stacks_unless_a_stack_defines_it():
     shop, edge = (stack_of(PROXY, name, web="networks: [proxy]") for name in ("shop", "edge"))
-    assert list(tied(shop, edge)) == ["edge_web web"]
+    assert list(colocated(shop, edge)) == ["edge_web web"]
     maker = stack_of("networks: {proxy: {name: proxy}}", "maker", web="networks: [proxy]")
-    assert tied(shop, edge, maker) == {}
+    assert colocated(shop, edge, maker) == {}
 
 
 def test_a_group_takes_in_the_services_that_the_scheduler_keeps_beside_a_member():
@@ -80,7 +80,7 @@ def test_a_group_takes_in_the_services_that_the_scheduler_keeps_beside_a_member(
         one="volumes: ['cache:/cache']",
         other="volumes: ['cache:/cache']",
     )
-    assert list(tied(stack)) == ["db shipper sidecar web"]
+    assert list(colocated(stack)) == ["db shipper sidecar web"]
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ def test_the_engines_own_networks_were_not_made_by_hand(name, reasons):
     ]
 
 
-def test_services_without_a_stack_are_tied_only_within_the_stack_of_their_names():
+def test_services_without_a_stack_are_colocated_only_within_the_stack_of_their_names():
     stacks = (stack_of("", name, a="network_mode: host", b="network_mode: host") for name in "xy")
     loose = [evolve(one, stack=None) for stack in stacks for one in stack.services]
     assert [one.names for one in groups_of(loose)] == [("x_a", "x_b"), ("y_a", "y_b")]

@@ -4,10 +4,8 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import combinations
 
 from meshswarm.actions.events import Tell, note, warn, warning
-from meshswarm.control.scheduling.filters import suits
-from meshswarm.control.standby.wanted import volumes_in
-from meshswarm.control.ties.finding import Group, groups_of, most_replicas
-from meshswarm.control.ties.groups import (
+from meshswarm.control.colocation.finding import ColocatedGroup, groups_of, most_replicas
+from meshswarm.control.colocation.groups import (
     all_groups,
     data_of,
     groups_in,
@@ -16,6 +14,8 @@ from meshswarm.control.ties.groups import (
     suits_all,
     tasks_in,
 )
+from meshswarm.control.scheduling.filters import suits
+from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import listed
@@ -51,7 +51,7 @@ _OF_ENGINE = (
 
 _SHARED = "for storage that all hosts share, see `meshswarm help volumes`"
 
-_UNTIE = "if they need not meet, write `x-meshswarm: {placement: {together: false}}` under one"
+_KEEP_APART = "if they need not meet, write `x-meshswarm: {placement: {together: false}}` under one"
 
 
 def names_in(view: View, stack: str) -> set[str]:
@@ -61,7 +61,7 @@ def names_in(view: View, stack: str) -> set[str]:
 
 def groups_with(
     view: View, specs: Sequence[ServiceSpec], gone: Collection[str] = ()
-) -> list[Group]:
+) -> list[ColocatedGroup]:
     """Return the groups that these specs will be in, once the services in `gone` are removed."""
     names = {spec.name for spec in specs}
     others = (one for one in specs_in(view) if one.name not in names and one.name not in gone)
@@ -69,7 +69,7 @@ def groups_with(
     return [group for group in groups if not names.isdisjoint(group.names)]
 
 
-def check_ties(
+def check_colocation(
     view: View,
     specs: Sequence[ServiceSpec],
     gone: Collection[str],
@@ -97,16 +97,17 @@ def check_ties(
             continue
         text = f"{who} must run on one node, since they {group.reasons()}; but {against}"
         if present is None or not is_known or (is_whole and not _against(view, present)):
-            raise Conflict(text, hint=f"let them share a node; or, {_UNTIE}")
-        tell(warning(f"{text}; {_UNTIE}"))
+            raise Conflict(text, hint=f"let them share a node; or, {_KEEP_APART}")
+        tell(warning(f"{text}; {_KEEP_APART}"))
     if bound := [said for one in specs if (said := _bound(view, one, is_whole=is_whole))]:
         tell(note(f"paths of the host bind {listed(bound, most=MOST_NAMED)}; {_SHARED}"))
     warn(tell, [*_split_paths(specs), *_split_volumes(view, specs), *_engine_users(specs)])
     warn(tell, _paths_of_other_stacks(view, specs))
 
 
-def changes_ties(old: ServiceSpec, new: ServiceSpec) -> bool:
-    """Return whether `check_ties` may judge a service's new spec differently from its old one."""
+def changes_colocation(old: ServiceSpec, new: ServiceSpec) -> bool:
+    """Return whether `check_colocation` may judge a service's new spec differently from its old
+    one."""
 
     def facts(spec: ServiceSpec) -> object:
         task, labels = spec.task, [spec.labels.get(key) for key in (SHARED_PATHS, TOGETHER)]
@@ -147,7 +148,7 @@ def has_several_hosts(view: View) -> bool:
     return len(nodes) > 1 and not all(node.description.wire.is_loopback for node in nodes)
 
 
-def _against(view: View, group: Group) -> str:
+def _against(view: View, group: ColocatedGroup) -> str:
     """Return why the group cannot run on one node; "" if it can, or if a member fits no node."""
     nodes, data = view.servers(), data_of(view, group)
     if not all(any(map(suits(one.task) or bool, nodes)) for one in group.members):
@@ -184,10 +185,10 @@ def _binding(spec: ServiceSpec) -> tuple[str, ...]:
 
 def _split_paths(specs: Sequence[ServiceSpec]) -> Iterator[str]:
     """Yield a sentence for each service whose replicas would write one path on several hosts."""
-    tied = {name for group in groups_of(specs) for name in group.names}
+    colocated = {name for group in groups_of(specs) for name in group.names}
     for spec in specs:
         paths = [one for one in _binding(spec) if "{{" not in one]
-        if paths and spec.replicas > 1 and spec.name not in tied:
+        if paths and spec.replicas > 1 and spec.name not in colocated:
             yield (
                 f"{spec.name} has {spec.replicas} replicas that write to {listed(paths, most=3)}, "
                 "and each host has its own files there. Run one replica, or constrain it to one "
@@ -230,7 +231,7 @@ def _split_volumes(view: View, specs: Sequence[ServiceSpec]) -> Iterator[str]:
     for pair in combinations([one for one in pinned if volumes_of(one.task)], 2):
         first, second = (volumes_of(one.task).keys() for one in pair)
         both = sorted(name for name in first & second if "{{" not in name)
-        if both and (against := _against(view, Group(members=pair, ties=()))):
+        if both and (against := _against(view, ColocatedGroup(members=pair, colocations=()))):
             yield (
                 f"{pair[0].name} and {pair[1].name} each get a volume {both[0]} of their own, and "
                 f"do not see each other's files: {against}"
