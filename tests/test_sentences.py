@@ -152,7 +152,7 @@ def test_text_codes_keep_the_values_that_releases_have_stored():
     codes = {name: text for name, text in vars(text_codes).items() if re.match("[A-Z]", name)}
     assert {**codes, "NO_QUORUM": errors.NO_QUORUM} == {
         "GONE": "it was left behind when the cluster was restored from a backup",
-        "WAY_BACK": "the way back",
+        "FAILBACK": "the way back",
         "CROWDED": "it had no room for the tasks",
         "FAILING": "a task kept failing there",
         "TOO_OLD": "the copy may lack more writes than `max_loss` allows",

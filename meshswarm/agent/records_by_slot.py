@@ -18,8 +18,8 @@ class Slots:
     def __init__(self) -> None:
         self._tasks: dict[Place | None, dict[TaskId, None]] = {}
         self._places: dict[TaskId, Place | None] = {}
-        self._anchors: dict[TaskId, TaskId] = {}
-        self._followers: dict[TaskId, dict[TaskId, None]] = {}
+        self._main_tasks: dict[TaskId, TaskId] = {}
+        self._sidecars: dict[TaskId, dict[TaskId, None]] = {}
         self.of_entry: set[TaskId] = set()
         """The tasks of the HTTP entry."""
         self.leased: set[TaskId] = set()
@@ -33,9 +33,9 @@ class Slots:
             self.drop(record.task_id)
             self._places[record.task_id] = record.place
             self._tasks.setdefault(record.place, {})[record.task_id] = None
-        if record.anchor is not None and record.task_id not in self._anchors:
-            self._anchors[record.task_id] = record.anchor
-            self._followers.setdefault(record.anchor, {})[record.task_id] = None
+        if record.main is not None and record.task_id not in self._main_tasks:
+            self._main_tasks[record.task_id] = record.main
+            self._sidecars.setdefault(record.main, {})[record.task_id] = None
         self._ungroup(record.task_id)
         if record.assignment is None:
             self.unassigned.add(record.task_id)
@@ -57,23 +57,23 @@ class Slots:
             del self._tasks[place][task_id]
             if not self._tasks[place]:
                 del self._tasks[place]
-        anchor = self._anchors.pop(task_id, None)
-        if anchor is not None:
-            del self._followers[anchor][task_id]
-            if not self._followers[anchor]:
-                del self._followers[anchor]
+        main = self._main_tasks.pop(task_id, None)
+        if main is not None:
+            del self._sidecars[main][task_id]
+            if not self._sidecars[main]:
+                del self._sidecars[main]
 
     def beside(self, record: TaskRecord, records: Records) -> dict[TaskId, TaskRecord]:
         """Return the records of all tasks in this slot, and of the task whose network, processes or
         memory this one shares."""
         found = {task_id: records[task_id] for task_id in self._tasks.get(record.place, ())}
-        if record.anchor is not None and record.anchor in records:
-            found[record.anchor] = records[record.anchor]
+        if record.main is not None and record.main in records:
+            found[record.main] = records[record.main]
         return found
 
     def waiting_for(self, record: TaskRecord) -> list[TaskId]:
         """Return the other tasks that may wait for this one to start or to end."""
-        found = {**self._tasks.get(record.place, {}), **self._followers.get(record.task_id, {})}
+        found = {**self._tasks.get(record.place, {}), **self._sidecars.get(record.task_id, {})}
         return [task_id for task_id in found if task_id != record.task_id]
 
 

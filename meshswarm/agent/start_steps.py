@@ -110,16 +110,16 @@ def _lacks_container(record: TaskRecord, records: Records) -> tuple[Reason, str]
     """
     assert record.assignment is not None
     spec = record.assignment.spec
-    anchor = records.get(record.anchor) if record.anchor is not None else None
-    if not (spec.pid_service or spec.ipc_service) or (anchor and anchor.held):
+    main = records.get(record.main) if record.main is not None else None
+    if not (spec.pid_service or spec.ipc_service) or (main and main.held):
         return Reason.NONE, ""
-    return Reason.WAITS_FOR_DEPENDENCY, f"it is created after {_anchor_in_words(record)}"
+    return Reason.WAITS_FOR_DEPENDENCY, f"it is created after {_main_in_words(record)}"
 
 
-def _anchor_in_words(record: TaskRecord) -> str:
+def _main_in_words(record: TaskRecord) -> str:
     assert record.assignment is not None
     spec = record.assignment.spec
-    return f"its task of {spec.anchor_service}, whose {spec.shared} it shares"
+    return f"its task of {spec.main_service}, whose {spec.shared} it shares"
 
 
 def _start(record: TaskRecord, records: Records, now_ms: int) -> Step:
@@ -152,9 +152,9 @@ def _held_back(record: TaskRecord, records: Records) -> tuple[Reason, str] | Non
         return Reason.NONE, ""
     if predecessor := _running_predecessor(record, records):
         return Reason.WAITS_FOR_PREDECESSOR, f"it starts once {predecessor} has stopped"
-    anchor = records.get(record.anchor) if record.anchor is not None else None
-    if record.anchor is not None and not (anchor and anchor.runs and anchor.is_wanted):
-        return Reason.WAITS_FOR_DEPENDENCY, f"it starts once {_anchor_in_words(record)}, runs"
+    main = records.get(record.main) if record.main is not None else None
+    if record.main is not None and not (main and main.runs and main.is_wanted):
+        return Reason.WAITS_FOR_DEPENDENCY, f"it starts once {_main_in_words(record)}, runs"
     return None
 
 

@@ -262,7 +262,7 @@ class TaskRecord:
         return (self.held.service_id, self.held.slot) if self.held else None
 
     @property
-    def anchor(self) -> TaskId | None:
+    def main(self) -> TaskId | None:
         """Return the task whose network, processes or memory this one shares, if any."""
         return None if self.assignment is None else self.assignment.task.network_task
 
@@ -271,7 +271,7 @@ class TaskRecord:
         """Return the task that has the address for this task's ports: itself, or the one whose
         network it shares."""
         shares = self.assignment is not None and self.assignment.spec.network_service is not None
-        return self.anchor if shares and self.anchor is not None else self.task_id
+        return self.main if shares and self.main is not None else self.task_id
 
 
 Records = Mapping[TaskId, TaskRecord]

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable
 
 from meshswarm.control.colocation.groups import groups_in
 from meshswarm.control.scheduling.company import needed_by
-from meshswarm.control.scheduling.preempt import is_made_way_for
+from meshswarm.control.scheduling.preempt import has_preempted
 from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.services.idle_slots import drained_nodes
 from meshswarm.control.volumes.host_volumes import was_forgotten
@@ -40,7 +40,7 @@ def in_turn(view: View, service_ids: Iterable[ServiceId]) -> list[ServiceId]:
     def turn(service_id: ServiceId) -> tuple[int, bool, bool, ServiceId]:
         if (service := view.services.get(service_id)) is None:
             return 0, True, True, service_id
-        is_later = not is_made_way_for(view, service)
+        is_later = not has_preempted(view, service)
         return -priority_of(view, service), is_later, service.spec.standby is None, service_id
 
     return sorted(service_ids, key=turn)
@@ -104,7 +104,7 @@ def _may_have_claimed(view: View, service_id: ServiceId) -> bool:
 
 def _has_no_choice(service: Service) -> bool:
     """Return whether the node of each slot is fixed, so that no task waits for a node."""
-    return service.spec.mode.is_global or service.spec.task.anchor_service is not None
+    return service.spec.mode.is_global or service.spec.task.main_service is not None
 
 
 def _services_ordered_by(

@@ -10,7 +10,7 @@ from functools import partial
 from attrs import define, field, frozen
 
 from meshswarm.agent.task_record import HeldState
-from meshswarm.control.scheduling.followers import with_anchors
+from meshswarm.control.scheduling.sidecars import with_main_services
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slot_steps import belongs_on
 from meshswarm.control.services.slots import slots_of
@@ -243,7 +243,7 @@ def wanted(view: View, service: Service, dead: Container[NodeId]) -> int:
         return max(0, service.spec.replicas - done)
     nodes = view.nodes.values()
     ready = (node for node in nodes if node.state is not NodeState.DOWN and node.id not in dead)
-    placed = with_anchors(view, service)
+    placed = with_main_services(view, service)
     return max(0, sum(belongs_on(placed, node) for node in ready) - done)
 
 
@@ -379,8 +379,8 @@ def _task(before: Task | None, after: Task) -> Iterator[tuple[str, str]]:
         return
     must_stop = after.desired >= DesiredState.SHUTDOWN
     if must_stop and (before is None or before.desired < DesiredState.SHUTDOWN):
-        made_way = after.ending is Reason.PREEMPTED
-        yield "stopping", "it is preempted by a task of higher priority" if made_way else ""
+        preempted = after.ending is Reason.PREEMPTED
+        yield "stopping", "it is preempted by a task of higher priority" if preempted else ""
     if status.state is TaskState.RUNNING and not must_stop:
         if old is None or old.state is not TaskState.RUNNING:
             yield (

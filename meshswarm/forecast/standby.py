@@ -130,7 +130,7 @@ class SimulatedGroups:
         stream = row.stream
         fit = (x for x in row.standbys if x.state is not CopyState.COPYING and not x.obstacle)
         able = [one.node_id for one in fit if not row.obstacle] + [stream.sync]
-        best = (one for one in (stream.heir, stream.sync, *able) if one in able)
+        best = (one for one in (stream.candidate, stream.sync, *able) if one in able)
         if (sync := next((one for one in best if one and one in self._up), None)) != stream.sync:
             yield ReportSync(id=row.id, node_id=row.primary, round=stream.round, sync=sync)
 

@@ -11,7 +11,7 @@ import re
 GONE = "it was left behind when the cluster was restored from a backup"
 
 # The cause or the failure of a takeover, the start of a primary's obstacle, a snapshot's label.
-WAY_BACK = "the way back"
+FAILBACK = "the way back"
 CROWDED = "it had no room for the tasks"
 FAILING = "a task kept failing there"
 TOO_OLD = "the copy may lack more writes than `max_loss` allows"

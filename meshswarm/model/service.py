@@ -227,7 +227,7 @@ class TaskSpec:
         return 0 if port.is_ingress else port.published
 
     @property
-    def anchor_service(self) -> str | None:
+    def main_service(self) -> str | None:
         """Return the full name of the service whose network, processes or memory the task shares;
         None if it shares nothing."""
         return self.network_service or self.pid_service or self.ipc_service

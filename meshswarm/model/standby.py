@@ -263,6 +263,7 @@ class Archive:
     """Why the last attempt to send WAL has failed."""
 
 
+@stored_as(candidate="heir")
 @frozen(kw_only=True)
 class Stream:
     """The state of a volume group that PostgreSQL streams. See `docs/internals/postgres.md`."""
@@ -275,7 +276,7 @@ class Stream:
     """Grows with each decision about `sync`, so that a late report changes nothing."""
     alone_ms: int = 0
     """When the volume group last had a synchronous standby, or else when it was created."""
-    heir: NodeId | None = None
+    candidate: NodeId | None = None
     """The standby that the leader wants as `sync`."""
     network: str = ""
     addresses: Mapping[NodeId, str] = Factory(dict)
@@ -287,7 +288,7 @@ class Stream:
     archive: Archive = Archive()
 
 
-@stored_as("VolumeSet", primary="owner")
+@stored_as("VolumeSet", primary="owner", failback_epoch="way_back")
 @frozen(kw_only=True)
 class VolumeGroup:
     """A volume group in the store. It outlives its services, as their volumes do."""
@@ -337,7 +338,7 @@ class VolumeGroup:
     former_switches: tuple[Switch, ...] = ()
     """The takeovers of ended groups of the same services, as before a restore. They are only a
     record, since their epochs are not those of this volume group."""
-    way_back: int = 0
+    failback_epoch: int = 0
     """The epoch that was lost with its primary, as long as the tasks have not worked since."""
     kept: tuple[KeptSnapshot, ...] = ()
     stranded: tuple[KeptSnapshot, ...] = ()

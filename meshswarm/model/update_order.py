@@ -28,7 +28,7 @@ def may_overlap(spec: ServiceSpec) -> bool:
     task = spec.task
     if spec.mode.is_job or task.restart.condition is RestartCondition.NONE:
         return False
-    if task.stop_after_s is not None or task.anchor_service is not None:
+    if task.stop_after_s is not None or task.main_service is not None:
         return False
     return not (any(map(_holds_data, task.mounts)) or _needs_own_place(task))
 

@@ -12,7 +12,6 @@ from meshswarm.control.nodes.drain import tell_leaving
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import next_beside
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fit, fits
-from meshswarm.control.scheduling.followers import sidecar_tasks, with_followers
 from meshswarm.control.scheduling.loads import UNOCCUPIED, part_of
 from meshswarm.control.scheduling.low_disks import cannot_get_image
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
@@ -21,6 +20,7 @@ from meshswarm.control.scheduling.occupancy import Occupancy, shortage
 from meshswarm.control.scheduling.preempt import outranked_by
 from meshswarm.control.scheduling.priorities import immovable, priority_of
 from meshswarm.control.scheduling.schedule import place
+from meshswarm.control.scheduling.sidecars import sidecar_tasks, with_sidecars
 from meshswarm.control.scheduling.units import single
 from meshswarm.control.services.crash_loops import failures
 from meshswarm.control.services.reconcile import reconcile
@@ -254,7 +254,7 @@ def _tell_awaited_copies(
         ]
     if not spared or not slots:
         return
-    spec = with_followers(view, name, service.spec.task)
+    spec = with_sidecars(view, name, service.spec.task)
     unit, lower = single(view, name, spec, [x.key for x in slots]), outranked_by(view, service)
     for row in sorted_groups(view):
         node, database = view.nodes.get(row.primary), row.stream.service
@@ -384,14 +384,14 @@ def _against(
 
 def _exit(view: View, task: Task) -> Exit:
     status = task.status
-    made_way = task.ending is Reason.PREEMPTED
+    preempted = task.ending is Reason.PREEMPTED
     return Exit(
         task_id=task.id,
         revision=task.revision,
         node=task.node_id and name_of(view, task.node_id),
         state=status.state,
-        reason=task.ending if made_way else status.reason,
-        message="it was preempted by a task of greater priority" if made_way else status.message,
+        reason=task.ending if preempted else status.reason,
+        message="it was preempted by a task of greater priority" if preempted else status.message,
         exit_code=status.exit_code,
         at_ms=status.since_ms,
     )

@@ -451,7 +451,7 @@ def _used_by(spec: ServiceSpec, owners: Owners) -> Iterator[Touched]:
     yield from (Touched("secret", name) for name in sorted(tls_secrets(spec)))
     if spec.backup is not None:
         yield Touched(VOLUME, spec.backup.volume)
-    for other in (spec.backup.service if spec.backup else None, spec.task.anchor_service):
+    for other in (spec.backup.service if spec.backup else None, spec.task.main_service):
         if other is not None:
             yield service_named(other, owners.view)
 

@@ -421,7 +421,7 @@ REGISTRY: Mapping[type, Row] = {
     standby_commands.CancelTakeover: Row(
         takeovers.cancel, "cancel the takeover of {group}{message}"
     ),
-    standby_commands.CloseWayBack: Row(takeovers.close_way_back, "{group} works on its new node"),
+    standby_commands.CloseFailback: Row(takeovers.close_failback, "{group} works on its new node"),
     standby_commands.SwitchPrimary: Row(takeovers.switch, "{node_id} takes {group} over"),
     network_commands.NumberNode: Row(networks.number_node, "node {node_id} has number {number}"),
     network_commands.PutNetwork: Row(

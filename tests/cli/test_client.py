@@ -158,9 +158,9 @@ async def test_statuses_log_and_elections(tmp_path: Path) -> None:
         async with aclosing(client.log()) as lines:
             words = [line.words async for line in lines]
         assert any("shop" in text for text in words)
-        heir = next(m for m in members.members if m is not members.leader)
-        elected = await client.elect(heir.keys.id)
-        assert elected.leader == heir.name
+        successor = next(m for m in members.members if m is not members.leader)
+        elected = await client.elect(successor.keys.id)
+        assert elected.leader == successor.name
 
 
 async def test_without_a_quorum_every_manager_is_named(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from attrs import evolve
 from meshswarm.actions.checks import before
 from meshswarm.api.dashboard.lists.page import Reading
 from meshswarm.api.dashboard.lists.stacks import revision_sections
-from meshswarm.api.dashboard.models.services import way_back
+from meshswarm.api.dashboard.models.services import revert_button
 from meshswarm.api.dashboard.verbs import VERBS
 from meshswarm.children.buttons import actions_for
 from meshswarm.cli.cluster.summary import summary
@@ -106,7 +106,7 @@ def test_the_buttons_of_a_rollback_announce_that_data_before_they_act(cluster):
         cluster.settle()
     view = cluster.view
     listed = next(revision_sections(Reading(view=view, survey=None, access=Access(), name="t")))
-    for button in (listed.rows[-1].button, way_back(view, view.find_service("t_db"))):
+    for button in (listed.rows[-1].button, revert_button(view, view.find_service("t_db"))):
         assert "t_db no longer has the data in t_data" in button.asks
 
 

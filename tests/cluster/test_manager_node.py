@@ -155,9 +155,9 @@ async def test_what_was_acknowledged_survives_the_leader(tmp_path: Path) -> None
         assert leader.manager_node is not None
         await leader.propose(idle_service("kept"))
         await leader.stop()
-        heir = await cluster.leads(not_=leader)
-        assert heir.manager_node is not None
-        assert (await heir.read()).service_named("kept") is not None
+        successor = await cluster.leads(not_=leader)
+        assert successor.manager_node is not None
+        assert (await successor.read()).service_named("kept") is not None
         leader.start()
         await until(lambda: leader.follows)
         assert leader.manager_node is not None
@@ -302,12 +302,12 @@ async def test_without_a_quorum_a_manager_is_disconnected_and_refuses(tmp_path: 
 
 async def test_leadership_is_handed_over_on_demand(tmp_path: Path) -> None:
     async with _led(tmp_path) as (cluster, leader):
-        heir, asked = _others(cluster, leader)
+        successor, asked = _others(cluster, leader)
         assert asked.manager_node is not None
-        led_by, term = await asked.manager_node.proposals.hand_over(heir.keys.id)
-        assert heir.keys.id == led_by
+        led_by, term = await asked.manager_node.proposals.hand_over(successor.keys.id)
+        assert successor.keys.id == led_by
         assert term > 1
-        await until(lambda: cluster.leader is heir)
+        await until(lambda: cluster.leader is successor)
         with pytest.raises(Invalid, match="only managers"):
             await asked.manager_node.proposals.hand_over(NodeId("stranger"))
 

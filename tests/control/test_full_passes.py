@@ -28,7 +28,7 @@ FEW = 20
 CONTAINER = {"runtime": RuntimeKind.DOCKER, "image": "app", "command": ()}
 
 
-def _follower(name, **changes):
+def _sidecar(name, **changes):
     """A service that shares the network of `db`, as a Compose file declares it."""
     after = (Dependency(service="db", condition=Condition.STARTED),)
     return service(name, network_service="db", depends_on=after, **CONTAINER, **changes)
@@ -109,14 +109,14 @@ def test_a_dead_node_that_a_repeated_pass_did_not_reach_is_visited_by_the_next()
     assert (Table.NODES, second.id) in decision.revisit
 
 
-def test_tasks_whose_followers_would_fill_the_pass_move_as_far_as_they_fit():
+def test_tasks_whose_sidecars_would_fill_the_pass_move_as_far_as_they_fit():
     db = service("db", reservations=ONE_CPU, replicas=260, **CONTAINER)
-    follower = _follower("agent", replicas=260)
-    anchors = [task(db, slot + 1, N1) for slot in range(260)]
-    beside = [evolve(task(follower, one.slot, N1), network_task=one.id) for one in anchors]
+    sidecar = _sidecar("agent", replicas=260)
+    mains = [task(db, slot + 1, N1) for slot in range(260)]
+    beside = [evolve(task(sidecar, one.slot, N1), network_task=one.id) for one in mains]
     world = World()
     nodes = [N1, node("n2", cpus=100), node("n3", cpus=0.5)]
-    world.view, world.silent = view(nodes, [db, follower], anchors + beside), {"n1": 900_000}
+    world.view, world.silent = view(nodes, [db, sidecar], mains + beside), {"n1": 900_000}
     world.settle()
     own = (one for one in world.view.tasks.values() if one.service_id == db.id and one.is_live)
     places = Counter(one.node_id for one in own if one.status.state is not TaskState.LOST)
@@ -134,17 +134,17 @@ def test_a_global_service_on_many_nodes_is_updated_all_at_once():
 
 
 @pytest.mark.parametrize(("cpus", "moved"), [(0.5, 0), (1, 1), (2, 2)])
-def test_a_task_whose_followers_alone_overfill_a_pass_moves_only_if_it_fits(cpus, moved):
+def test_a_task_whose_sidecars_alone_overfill_a_pass_moves_only_if_it_fits(cpus, moved):
     """`cache` competes with `db` for the other node."""
     needs = {"reservations": ONE_CPU, "priority": 1, **CONTAINER}
     cache, db = service("cache", **needs), service("db", **needs)
-    agents = [_follower(f"a{i}", priority=1) for i in range(FEW)]
-    anchor, rival = task(db, 1, N1, id="b"), task(cache, 1, N1, id="c")
-    beside = [evolve(task(one, 1, N1), network_task=anchor.id) for one in agents]
+    agents = [_sidecar(f"a{i}", priority=1) for i in range(FEW)]
+    main, rival = task(db, 1, N1, id="b"), task(cache, 1, N1, id="c")
+    beside = [evolve(task(one, 1, N1), network_task=main.id) for one in agents]
     nodes = [N1, node("n2", cpus=cpus), node("n3", cpus=0.5)]
     world = World()
     services = [cache, db, *agents, service("low", replicas=0)]
-    world.view = view(nodes, services, [anchor, rival, *beside])
+    world.view = view(nodes, services, [main, rival, *beside])
     world.silent, world.most = {"n1": 900_000}, FEW
     world.settle()
     live = [one for one in world.view.tasks.values() if one.is_live]
@@ -153,14 +153,14 @@ def test_a_task_whose_followers_alone_overfill_a_pass_moves_only_if_it_fits(cpus
     assert {place[db.id]: len(agents)} == Counter(place[one.id] for one in agents)
 
 
-@pytest.mark.parametrize("anchor_id", ["a-first", "z-last"])
-def test_a_task_whose_followers_overfill_a_pass_gets_its_successor_in_that_pass(anchor_id):
+@pytest.mark.parametrize("main_id", ["a-first", "z-last"])
+def test_a_task_whose_sidecars_overfill_a_pass_gets_its_successor_in_that_pass(main_id):
     """Otherwise a command between two passes could take the successor's capacity."""
     dead, db = evolve(N1, state=NodeState.DOWN), service("db", reservations=ONE_CPU, **CONTAINER)
-    agents = [_follower(f"a{i}") for i in range(FEW)]
-    anchor = task(db, 1, dead, id=anchor_id)
-    beside = [evolve(task(one, 1, dead), network_task=anchor.id) for one in agents]
-    before = view([dead, node("n2", cpus=1)], [db, *agents], [anchor, *beside])
+    agents = [_sidecar(f"a{i}") for i in range(FEW)]
+    main = task(db, 1, dead, id=main_id)
+    beside = [evolve(task(one, 1, dead), network_task=main.id) for one in agents]
+    before = view([dead, node("n2", cpus=1)], [db, *agents], [main, *beside])
     decision = decided(before, silent={"n1": 900_000}, most=FEW)
     live = (one for one in carried_out(before, decision).tasks.values() if one.is_live)
     assert ["id-n2"] == [one.node_id for one in live if one.service_id == db.id]
@@ -178,15 +178,15 @@ def test_a_task_gets_its_successor_before_the_services_that_its_loss_lets_start(
     assert successor.node_id in {one.id for one in nodes}
 
 
-def test_a_follower_gets_the_resources_that_its_anchor_was_placed_for():
+def test_a_sidecar_gets_the_resources_that_its_main_container_was_placed_for():
     """`cache` comes between the pass that places `db` and the pass that places `exporter`."""
     dead, db = evolve(N1, state=NodeState.DOWN), service("db", **CONTAINER)
-    exporter, large = _follower("exporter", reservations=ONE_CPU), service("deploy", replicas=600)
+    exporter, large = _sidecar("exporter", reservations=ONE_CPU), service("deploy", replicas=600)
     cache = service("cache", reservations=ONE_CPU, replicas=0)
-    anchor = task(db, 1, dead)
-    beside = evolve(task(exporter, 1, dead), network_task=anchor.id)
+    main = task(db, 1, dead)
+    beside = evolve(task(exporter, 1, dead), network_task=main.id)
     world = World()
-    before = view([dead, node("n2", cpus=1)], [cache, db, exporter, large], [anchor, beside])
+    before = view([dead, node("n2", cpus=1)], [cache, db, exporter, large], [main, beside])
     world.silent = {"n1": 900_000}
     world.view = carried_out(before, decided(before, silent=world.silent))
     assert "" == world.do(PutService(spec=evolve(cache.spec, replicas=1)))

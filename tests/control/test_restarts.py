@@ -14,8 +14,8 @@ from tests.control.standby.test_capacity_holds import _only_on, _two_nodes
 from tests.support.builders import service_spec
 from tests.support.standby_world import A, B, StandbyWorld, stateful
 
-ANCHOR = evolve(CONTAINER, priority=0)
-WEB = evolve(ANCHOR, name="web")
+MAIN = evolve(CONTAINER, priority=0)
+WEB = evolve(MAIN, name="web")
 BESIDE_WEB = evolve(
     EXPORTER,
     name="beside",
@@ -27,15 +27,15 @@ RUNNING = {
     "plain": [reserving(service_spec("db"), 5)],
     "global": [reserving(service_spec("db", mode=Mode.GLOBAL), 5)],
     "standby": [reserving(stateful("db", "data"), 5)],
-    "anchor": [reserving(ANCHOR, 5), EXPORTER],
-    "follower": [reserving(ANCHOR, 1), reserving(EXPORTER, 4)],
+    "main": [reserving(MAIN, 5), EXPORTER],
+    "sidecar": [reserving(MAIN, 1), reserving(EXPORTER, 4)],
 }
 
 WAITING = {
     "task": service_spec("new"),
     "release": WEB,
     "global": service_spec("new", mode=Mode.GLOBAL),
-    "follower": BESIDE_WEB,
+    "sidecar": BESIDE_WEB,
     "standby": stateful("new", "new"),
 }
 
@@ -71,18 +71,18 @@ def test_the_capacity_of_a_task_that_stays_down_is_free_at_once():
 
 
 @pytest.mark.parametrize("ending", [["db", "exporter"], ["db", "exporter", "web"]])
-def test_an_anchor_whose_release_fits_nowhere_restarts_on_a_full_node(ending):
+def test_a_main_container_whose_release_fits_nowhere_restarts_on_a_full_node(ending):
     world = StandbyWorld(A)
-    world.deploy(reserving(ANCHOR, 3), reserving(EXPORTER, 2), reserving(WEB, 2))
-    elsewhere = evolve(ANCHOR, task=evolve(ANCHOR.task, constraints=_only_on(B)))
+    world.deploy(reserving(MAIN, 3), reserving(EXPORTER, 2), reserving(WEB, 2))
+    elsewhere = evolve(MAIN, task=evolve(MAIN.task, constraints=_only_on(B)))
     world.deploy(reserving(elsewhere, 3))
     assert {"db", "exporter", "web"} == _end(world, *ending)
 
 
-def test_a_replica_restarts_if_only_another_replica_has_capacity_for_the_new_follower():
+def test_a_replica_restarts_if_only_another_replica_has_capacity_for_the_new_sidecar():
     filler = reserving(service_spec("filler"), 5)
     world = _two_nodes([filler], [])
-    world.deploy(evolve(reserving(ANCHOR, 2), replicas=2))
+    world.deploy(evolve(reserving(MAIN, 2), replicas=2))
     world.deploy(evolve(reserving(EXPORTER, 5), replicas=2))
     before = world.running()
     _end(world, "db")
@@ -112,7 +112,7 @@ def test_a_waiting_takeover_takes_nothing_from_tasks_that_restart():
     assert "a" == world.running()["other.1"]
 
 
-def test_why_tells_what_a_new_follower_without_a_task_waits_for():
+def test_why_tells_what_a_new_sidecar_without_a_task_waits_for():
     def said():
         report = why(world.view, world.view.find_service("beside"), world.now_ms)
         return "\n".join([*report.summary, *(slot.message for slot in report.slots)])

@@ -271,16 +271,16 @@ def test_a_released_task_loses_its_fence_even_if_the_watchdog_has_died(
     assert ("", True) == (box.inside("nft", "list", "tables"), box.answers())
 
 
-def test_a_shared_namespace_is_cut_off_only_until_the_follower_has_ended(
+def test_a_shared_namespace_is_cut_off_only_until_the_sidecar_has_ended(
     host: Fenced, box: Box
 ) -> None:
-    follower = host.create("--network", f"container:{box.id}", shell="exec sleep 1000")
-    docker("start", follower.id)
-    host.hold(follower.leased(0, T2))
+    sidecar = host.create("--network", f"container:{box.id}", shell="exec sleep 1000")
+    docker("start", sidecar.id)
+    host.hold(sidecar.leased(0, T2))
     assert not box.answers()
-    host.hold(follower.leased(0, T2, grace_s=0))
+    host.hold(sidecar.leased(0, T2, grace_s=0))
     eventually(box.answers)
-    assert (False, False) == (follower.runs(), host.fence.has_cut(T1))
+    assert (False, False) == (sidecar.runs(), host.fence.has_cut(T1))
 
 
 def test_a_task_that_must_be_cut_but_cannot_is_not_renewed_and_gets_no_grace(host: Fenced) -> None:

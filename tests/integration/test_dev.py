@@ -106,9 +106,9 @@ def test_a_killed_process_is_replaced(dev: Dev) -> None:
 
 
 def test_leadership_moves_on_demand(dev: Dev) -> None:
-    heir = next(name for name in dev.nodes() if name != dev.leader())
-    dev.run("cluster", "elect", heir)
-    assert heir == dev.leader()
+    successor = next(name for name in dev.nodes() if name != dev.leader())
+    dev.run("cluster", "elect", successor)
+    assert successor == dev.leader()
 
 
 def test_logs_of_all_replicas_are_read_over_the_mesh(dev: Dev) -> None:

@@ -80,23 +80,23 @@ def test_wireguard_passes_nat_and_a_restart_keeps_the_way_back(rig, tmp_path):
         rig.run(host, "sh", "-c", f"wireguard-go {tunnel_of(nodes[host].id)} > /dev/null 2>&1")
     public, private = nodes.values()
 
-    def way_back():
+    def return_path():
         return rig.run("public", "wg", "show", tunnel_of(public.id), "endpoints").split()[1]
 
     try:
         start(rig, "public", public, private, tmp_path / "public")
         start(rig, "private", private, public, tmp_path / "private")
         eventually(lambda: not silent_for(rig, "public", public, private))
-        learned = way_back()
+        learned = return_path()
         assert learned.startswith(f"{rig.address('router')}:")
 
         rig.unplug("private")  # or its next packet would hide a wrong address
         start(rig, "public", public, private, tmp_path / "public")
-        assert learned == way_back()
+        assert learned == return_path()
         with rig.entered("public"):
             seen = outlook(nodes=[public, private], silent=[private.id])
             Links(public.id, tmp_path / "public").keep(seen)
-        assert f"{PRIVATE}:{TUNNEL_PORT}" == way_back()
+        assert f"{PRIVATE}:{TUNNEL_PORT}" == return_path()
     finally:
         for host, one in nodes.items():  # the program then removes its socket
             rig.run(host, "ip", "link", "del", tunnel_of(one.id))

@@ -14,7 +14,7 @@ BITES = {
     streams.names_before_catching_up: (1, LACKS),
     streams.trusts_the_senders: (1, LACKS),
     streams.stops_waiting_first: (1, LACKS),
-    streams.waits_only_for_the_heir: (1, LACKS),
+    streams.waits_only_for_the_candidate: (1, LACKS),
     streams.forgets_at_a_restart: (2, LACKS),
     streams.takes_any_copy: (8, "takes over without confirmed commits"),
     streams.discards_while_counted: (183, LACKS),

@@ -69,10 +69,10 @@ def _check(before: VolumeGroup, after: VolumeGroup) -> None:
     assert before.started_epoch <= after.started_epoch <= after.epoch
     assert after.revision - before.revision >= after.epoch - before.epoch >= 0
     if after.primary != before.primary:
-        heir = before.standby(after.primary)
-        assert heir is not None
-        assert heir.offer is not None
-        assert (before.epoch + 1, heir.offer.snapshot) == (after.epoch, after.base)
+        candidate = before.standby(after.primary)
+        assert candidate is not None
+        assert candidate.offer is not None
+        assert (before.epoch + 1, candidate.offer.snapshot) == (after.epoch, after.base)
 
 
 @given(st.data())

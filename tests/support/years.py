@@ -189,16 +189,16 @@ class Life(UncheckedWorld, pool_world.World):
         self.do(volumes.ForgetVolumes(node_id=node_id, names=names, if_unused=True))
 
     def _lose_primary(self):
-        lost, heir = (
+        lost, candidate = (
             self.view.nodes[self.row.primary],
             self.view.nodes[self.row.standbys[0].node_id],
         )
         self.kill(lost)
         self.wait(self.policy.down_ms + 1_000)
         self._alert()
-        self.offer(heir)
+        self.offer(candidate)
         self.wait(60_000)
-        assert heir.id == self.row.primary
+        assert candidate.id == self.row.primary
         self.revive(lost)
         self.work()
         self._alert()

@@ -92,9 +92,11 @@ def _cuts(db: Database, peer: patroni.Patroni, runs: int) -> None:
     pauses, lost = defaultdict[str, list[float]](list), defaultdict[str, list[int]](list)
     for _ in range(runs):
         host = _gathered(db, peer)
-        (heir,), rig = {*NAMES[:2]} - {host}, db.hosts.rig
+        (candidate,), rig = {*NAMES[:2]} - {host}, db.hosts.rig
         db.elect(NAMES[2])
-        addresses = {name: [heir] for name in ("snapshots", "postgres")} | {"patroni": [host, heir]}
+        addresses = {name: [candidate] for name in ("snapshots", "postgres")} | {
+            "patroni": [host, candidate]
+        }
         with ExitStack() as stack:
             writers = {
                 name: stack.enter_context(
@@ -111,7 +113,7 @@ def _cuts(db: Database, peer: patroni.Patroni, runs: int) -> None:
                 new = next(one for one in writer.confirmed if one.server != old[name].server)
                 pauses[name].append(round(new.confirmed_s - cut_s, 1))
         for name, writer in writers.items():
-            rows = str(postgres.query(rig.address(heir), "table writes", PORTS[name])).split()
+            rows = str(postgres.query(rig.address(candidate), "table writes", PORTS[name])).split()
             lost[name].append(len({one.number for one in writer.confirmed} - {*map(int, rows)}))
         say(f"next write: {dict(pauses)}, rows lost: {dict(lost)}")
         db.power_on()

@@ -253,7 +253,7 @@ def switch(facts: Facts, goal: Goal) -> list[Step]:
     """Return the steps that make the build the current release, and renew an installed unit."""
     release, steps = goal.release, []
     if facts.current != release or facts.link != PROGRAM:
-        script = _keep(_way_back(facts, release)) + _point_to(release)
+        script = _keep(_going_back(facts, release)) + _point_to(release)
         if facts.installer == "apt":  # needrestart may come later, as Docker's package advises it
             script += f"mkdir -p {NEEDRESTART.rpartition('/')[0]}\n"
             script += f"write {NEEDRESTART} {quote(_NO_AUTOMATIC_RESTART)}\n"
@@ -263,7 +263,7 @@ def switch(facts: Facts, goal: Goal) -> list[Step]:
     return steps
 
 
-def _way_back(facts: Facts, release: str) -> str:
+def _going_back(facts: Facts, release: str) -> str:
     """Return the release to keep. One whose node does not run is only the last choice."""
     stopped = facts.previous if facts.node else ""
     kept = (facts.running, stopped, facts.current)

@@ -139,11 +139,11 @@ def upgrade(hosts: Sequence[Host], job: Job, ask: Ask, timeout_s: float) -> None
             ask(partial(wait, steady_s=STEADY_S if restarts else 0.0))
             job.tell(info(f"{host.name}: {member.name} works with {job.goal.build}"))
     except MeshswarmError as error:
-        error.hint = way_back([host.shell.line_for(GO_BACK) for host in switched])
+        error.hint = how_to_go_back([host.shell.line_for(GO_BACK) for host in switched])
         raise
 
 
-def way_back(lines: Sequence[str]) -> str:
+def how_to_go_back(lines: Sequence[str]) -> str:
     """Return what the user can do after a failure. `lines` undo the hosts that were switched."""
     again = "the upgrade has stopped, and the same command continues it"
     if not lines:

@@ -166,9 +166,9 @@ def one_off_spec(view: View, spec: ServiceSpec, request: PipeRequest) -> Service
 
 
 def _check(view: View, spec: ServiceSpec, request: PipeRequest) -> None:
-    if spec.task.anchor_service is not None:
+    if spec.task.main_service is not None:
         raise Conflict(
-            f"{spec.name} shares the {spec.task.shared} of {spec.task.anchor_service}, so `run` "
+            f"{spec.name} shares the {spec.task.shared} of {spec.task.main_service}, so `run` "
             "needs a running task of this version",
             hint="meshswarm up -d",
         )

@@ -315,7 +315,7 @@ async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Te
             await wait(client, goal, wait_s, tell)
     except MeshswarmError as error:
         await revisions.name_successor(client, error, spec.name, stack.revision)
-        await revisions.add_way_back(client, error, spec.name, stack.revision, goal)
+        await revisions.add_rollback_hint(client, error, spec.name, stack.revision, goal)
         view = await client.read(*TABLES)
         warn_of_names(view, spec.name, known, tell=tell)  # this may be the cause
         raise

@@ -47,6 +47,7 @@ from meshswarm.store.lookups import git
 from meshswarm.store.lookups.stack_revisions import (
     content_digest,
     has_snapshot,
+    how_to_restore_data,
     last_succeeded,
     latest_revision,
     migrations_of,
@@ -54,7 +55,6 @@ from meshswarm.store.lookups.stack_revisions import (
     replaced_secrets,
     revision_before,
     revisions_of,
-    way_back_for_data,
 )
 from meshswarm.store.view import Table, View
 
@@ -248,7 +248,7 @@ def _returned_secrets(left: StackRevision, back: StackRevision) -> tuple[str, ..
     return tuple(sorted({name for name, _ in has - had} & {name for name, _ in had}))
 
 
-async def add_way_back(
+async def add_rollback_hint(
     client: Client, error: MeshswarmError, stack: str, number: int, goal: Goal | None = None
 ) -> None:
     """Add `rollback` to the hint of a deploy that failed or timed out, if it could help.
@@ -262,7 +262,7 @@ async def add_way_back(
     if failed is not None and (ran := migrations_run(view, failed)):
         error.details += (f"{listed(ran)} has run, and its changes to the data remain",)
         if failed.outcome is RevisionOutcome.ROLLED_BACK:
-            error.hint = "; ".join(filter(None, (error.hint, way_back_for_data(view, failed))))
+            error.hint = "; ".join(filter(None, (error.hint, how_to_restore_data(view, failed))))
     if number_of(view, stack) != number:  # a rollback or another deploy has come since
         return
     try:

@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from meshswarm.control.scheduling.occupancy import shortage
-from meshswarm.control.scheduling.priorities import inherited, lesser, making_way
+from meshswarm.control.scheduling.priorities import inherited, lesser, preemptible
 from meshswarm.control.scheduling.units import ANY_SLOT, Unit
 from meshswarm.control.services.fallback_spec import needs_more
 from meshswarm.ids import NodeId
@@ -21,7 +21,7 @@ def lack_for_stack(
     """Return what the node lacks to restart the tasks of its groups with this stack's specs."""
     volumes = {name for row in rows if row.primary == node_id for name in row.volumes}
     specs = {spec.name: spec for spec in stack.services}
-    present = tasks_beside(view, node_id, volumes, with_anchors=False)
+    present = tasks_beside(view, node_id, volumes, with_mains=False)
     renewed = [one for one in present if one.is_live and one.service_name in specs]
     raised = inherited(stack.services, rows)
     ranks = {name: raised.get(name, spec.priority) for name, spec in specs.items()}
@@ -29,7 +29,7 @@ def lack_for_stack(
     priority = min((ranks[name] for name in databases), default=0)
     spared = (view.service_ids.get(name) for name, rank in ranks.items() if rank >= priority)
     outranks = lesser(view, priority).difference(spared)
-    leaving = {*(one.id for one in renewed), *making_way(view, node_id, outranks)}
+    leaving = {*(one.id for one in renewed), *preemptible(view, node_id, outranks)}
 
     def shrinks(task: Task) -> bool:
         spec, old = specs.get(task.service_name), view.spec_of(task).task

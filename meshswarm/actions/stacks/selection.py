@@ -34,7 +34,7 @@ def selected(stack: StackSpec, names: Iterable[str], *, with_needed: bool) -> fr
             found.add(name)
             if with_needed:
                 waiting += [one.service for one in specs[name].depends_on]
-                waiting += filter(None, [specs[name].task.anchor_service])
+                waiting += filter(None, [specs[name].task.main_service])
     return frozenset(found)
 
 
@@ -85,7 +85,7 @@ def with_rest(view: View, stack: StackSpec, only: Collection[str]) -> StackSpec:
 
 def _without_absent(spec: ServiceSpec, present: Collection[str]) -> ServiceSpec:
     """Drop the dependencies that `--no-deps` leaves undeployed. The next whole deploy adds them."""
-    needed = {*present, spec.task.anchor_service}
+    needed = {*present, spec.task.main_service}
     kept = (one for one in spec.depends_on if one.service in needed or not one.is_required)
     return evolve(spec, depends_on=tuple(kept))
 

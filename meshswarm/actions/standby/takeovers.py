@@ -32,11 +32,11 @@ from meshswarm.store.lookups.names import meant
 from meshswarm.store.lookups.standby import (
     can_start_groups,
     copied_ms,
+    failback_of,
     find_volume_group,
     gives_no_snapshot,
     groups_by_volume,
     members_of,
-    way_back_of,
     why_cannot_start,
 )
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence
@@ -298,8 +298,8 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
     """Return what a failback to a lost primary's data gives up. Raises `Conflict` without one."""
     view = await client.read(*TABLES)
     row = volume_group_with(view, volume)
-    if (lost := way_back_of(view, row)) is None:
-        raise _no_way_back(view, row)
+    if (lost := failback_of(view, row)) is None:
+        raise _no_failback(view, row)
     kept, _ = await retained_data(client, view)
     if (lost.source, row.id, lost.epoch) not in {
         (on.id, one.group_id, one.epoch) for on, one in kept
@@ -312,13 +312,13 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
     return PlannedTakeover(row=row, command=command, loss=return_in_words(view, row, lost))
 
 
-def _no_way_back(view: View, row: VolumeGroup) -> Conflict:
+def _no_failback(view: View, row: VolumeGroup) -> Conflict:
     """Return the error that says why the group cannot return to a lost primary's data now."""
     cannot, hint = f"{row.title} has no takeover to undo", "meshswarm backup ls"
     last = next((one for one in row.history[::-1] if one.kind is TakeoverKind.LOST), None)
     if last is None:
         return Conflict(f"{cannot}: no node was lost with it", hint=hint)
-    if not row.way_back and not (row.is_lost and not can_start_groups(view, last.source)):
+    if not row.failback_epoch and not (row.is_lost and not can_start_groups(view, last.source)):
         why = "since the last one, the service has worked for two minutes, or its data has changed"
         return Conflict(f"{cannot}: {why}", hint=hint)
     where = f"the earlier data of {row.title} is on {last.source_name}"

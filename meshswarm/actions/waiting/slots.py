@@ -14,7 +14,7 @@ from meshswarm.control.nodes.kept_tasks import is_kept, way_off
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import began_ms, standing_of
 from meshswarm.control.scheduling.beside import next_beside
-from meshswarm.control.scheduling.followers import with_anchors
+from meshswarm.control.scheduling.sidecars import with_main_services
 from meshswarm.control.services.crash_loops import History, history_of, is_stable
 from meshswarm.control.services.dependencies import Unmet, runs_to_its_end, unmet
 from meshswarm.control.services.restart import restart_of, stays_down
@@ -197,11 +197,11 @@ def _kept_before(view: View, task: Task) -> str:
 
     A global task stops last, and a task in another one's namespaces goes with that one.
     """
-    anchor = view.spec_of(task).task.anchor_service
-    if not task.is_live or task.node_id is None or (task.slot and anchor is None):
+    main = view.spec_of(task).task.main_service
+    if not task.is_live or task.node_id is None or (task.slot and main is None):
         return ""
     kept = (one.service_name for one in view.tasks_on(task.node_id) if is_kept(view, one))
-    return next((name for name in kept if not task.slot or name == anchor), "")
+    return next((name for name in kept if not task.slot or name == main), "")
 
 
 def is_reached(slots: tuple[SlotProgress, ...]) -> bool:
@@ -302,7 +302,7 @@ def _slots_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgress
         return
     if service.spec.mode.is_global:
         wanted = [n for n in view.sorted_nodes() if _takes_tasks(n, service)]
-        placed = with_anchors(view, service)
+        placed = with_main_services(view, service)
         missing = {node.id: node.name for node in wanted if belongs_on(placed, node)}
         kept = [slot for slot in held if slot.node_id in missing]
         names = [missing.pop(slot.node_id) for slot in kept if slot.node_id in missing]

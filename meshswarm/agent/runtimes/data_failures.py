@@ -10,11 +10,11 @@ from meshswarm.model.task import Reason
 class DataGone(RuntimeFailure):
     """Raised if a volume or path that has held a task's data is no longer on this node."""
 
-    def __init__(self, name: str, node_name: str, way_back: str) -> None:
+    def __init__(self, name: str, node_name: str, remedy: str) -> None:
         forget = shlex.join(("meshswarm", "volume", "forget", name, "--node", node_name))
         super().__init__(
             Reason.MOUNT_FAILED,
-            f"it waits for its data{GONE_FROM.format(name=name)} node {node_name}. {way_back}; "
+            f"it waits for its data{GONE_FROM.format(name=name)} node {node_name}. {remedy}; "
             f"or start without that data: `{forget}`",
         )
 

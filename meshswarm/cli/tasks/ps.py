@@ -141,7 +141,7 @@ def show_tasks(
     scope = task_list.scope_of(every, options.format, parse_filters(filters))
 
     def sidecars(view: View) -> list[Service]:
-        return [one for one in services(view) if one.spec.task.anchor_service]
+        return [one for one in services(view) if one.spec.task.main_service]
 
     async def make(client: Client, view: View) -> Listing:
         awaited: list[Task] = []

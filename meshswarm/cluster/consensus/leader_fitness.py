@@ -84,7 +84,7 @@ class LeaderFitness:
             self._note(because)
         self._warn_early(stalled_s)
         if because is None and self._disk.low_space:
-            self._make_way()
+            self._hand_over()
 
     def _after_stuck_loop(self, lag_s: float) -> None:
         stuck, status = f"the event loop was stuck for {lag_s:.1f} s", self._core.status()
@@ -108,7 +108,7 @@ class LeaderFitness:
             self._warn(f"the disk has been at one write for {stalled_s:.1f} s")
         self._warned = is_slow
 
-    def _make_way(self) -> None:
+    def _hand_over(self) -> None:
         """Transfer leadership to a voter with space on its disk. If there is none, keep leading for
         reads."""
         status = self._core.status()

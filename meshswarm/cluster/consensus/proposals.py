@@ -218,9 +218,9 @@ class Proposals:
             except TimeoutError:
                 if target is None:
                     raise Unavailable("no other manager took leadership over in time") from None
-                heir = self._managers(target)
+                successor = self._managers(target)
                 raise Conflict(
-                    f"{heir.name if heir else target} did not take leadership over: "
+                    f"{successor.name if successor else target} did not take leadership over: "
                     f"{self._name} keeps leading",
                     hint="meshswarm cluster status",
                 ) from None

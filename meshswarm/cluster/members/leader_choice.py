@@ -19,8 +19,8 @@ async def leave_if_unhealthy(driver: Driver, proposals: Proposals) -> None:
     """Keep leadership on a manager that is well, until cancelled."""
     for attempt in itertools.count():
         await asyncio.sleep(LOOK_S)
-        if driver.core.leads and (heirs := better_leaders(driver.feed.view, driver.core.id)):
+        if driver.core.leads and (successors := better_leaders(driver.feed.view, driver.core.id)):
             try:
-                await proposals.hand_over_here(heirs[attempt % len(heirs)])
+                await proposals.hand_over_here(successors[attempt % len(successors)])
             except MeshswarmError as error:
                 log.warning("leadership stays on a bad link: %s", error.message)

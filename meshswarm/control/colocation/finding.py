@@ -119,7 +119,7 @@ def bonds_of(
 ) -> set[str]:
     """Return the slot's bonds: its volumes, itself, its main container and its co-located group."""
     bonds = {f"volume:{name}" for name in volumes}
-    bonds |= {f"{name} {slot}" for name in (spec.name, spec.task.anchor_service) if name}
+    bonds |= {f"{name} {slot}" for name in (spec.name, spec.task.main_service) if name}
     if spec.name in groups and groups[spec.name].is_of_host:
         bonds.add(f"group:{groups[spec.name].names[0]}")
     return bonds
@@ -267,8 +267,8 @@ def _by_other_rules(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
     volumes: dict[str, dict[str, None]] = {}
     colocation = partial(Colocation, is_of_host=False)
     for spec in stack:
-        if (anchor := spec.task.anchor_service) is not None and anchor in names:
-            yield colocation(services=(spec.name, anchor), reason=f"share their {spec.task.shared}")
+        if (main := spec.task.main_service) is not None and main in names:
+            yield colocation(services=(spec.name, main), reason=f"share their {spec.task.shared}")
         for name in filter(single.__contains__, partners_of(spec)):
             yield colocation(services=(spec.name, name), reason="have an affinity")
         for volume in _local_volumes(spec) if spec.name in single else ():

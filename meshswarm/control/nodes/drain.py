@@ -19,13 +19,13 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import is_left_behind, missing
 from meshswarm.control.scheduling.filters import filters_by_load, holds, suits
 from meshswarm.control.scheduling.fit import fits
-from meshswarm.control.scheduling.followers import with_followers
 from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.nowhere import why_nowhere
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.priorities import budget_of
 from meshswarm.control.scheduling.schedule import home_of_task
 from meshswarm.control.scheduling.score import shunned
+from meshswarm.control.scheduling.sidecars import with_sidecars
 from meshswarm.control.scheduling.spread_tree import counts_by_path, path_reader
 from meshswarm.control.scheduling.units import single
 from meshswarm.control.services.slots import Slot
@@ -86,7 +86,7 @@ def is_misplaced(view: View, task: Task) -> bool:
 def meets_constraints(view: View, task: Task) -> bool:
     """Return whether the task's node still meets its constraints."""
     node = view.nodes.get(task.node_id) if task.node_id is not None else None
-    constraints = with_followers(view, task.service_name, view.spec_of(task).task).constraints
+    constraints = with_sidecars(view, task.service_name, view.spec_of(task).task).constraints
     return node is None or all(holds(constraint, node) for constraint in constraints)
 
 
@@ -216,8 +216,8 @@ def obstacle(view: View, slot: Slot) -> str:
     if task is None:
         return ""
     spec, service = view.spec_of(task).task, view.services.get(task.service_id)
-    if spec.anchor_service is not None:
-        return f"it goes with {spec.anchor_service}, whose {spec.shared} it shares"
+    if spec.main_service is not None:
+        return f"it goes with {spec.main_service}, whose {spec.shared} it shares"
     if spec.restart.condition is RestartCondition.NONE:
         return "nothing would replace it (its restart condition is none), so it may finish"
     if waits := waits_there(view, task):

@@ -13,9 +13,9 @@ from collections.abc import Mapping, Set
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.company import needed_by
-from meshswarm.control.scheduling.followers import is_cut_off
 from meshswarm.control.scheduling.nowhere import why_nowhere
 from meshswarm.control.scheduling.priorities import priority_of
+from meshswarm.control.scheduling.sidecars import is_cut_off
 from meshswarm.control.services.fallback_spec import needs_more
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, ServiceId, TaskId

@@ -2,9 +2,9 @@
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import place_beside
-from meshswarm.control.scheduling.followers import anchor_of, sidecar_tasks
 from meshswarm.control.scheduling.nowhere import why_nowhere
 from meshswarm.control.scheduling.preempt import can_preempt_for
+from meshswarm.control.scheduling.sidecars import main_task_of, sidecar_tasks
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.control.services.fallback_spec import needs_more, old_spec
 from meshswarm.control.services.slots import Slot
@@ -23,8 +23,8 @@ def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
         return ""
     home = home_of(state, service, slot.number, new)
     only = home.nodes if home is not None and home.is_firm else None
-    if anchor := anchor_of(view, new, slot.number, None):
-        only = frozenset(filter(None, [anchor.node_id]))
+    if main := main_task_of(view, new, slot.number, None):
+        only = frozenset(filter(None, [main.node_id]))
     if only is None and view.node_pools:
         return ""  # a pool adds a node only for a task that waits
     is_moving = home is not None and bool(home.transfer)
@@ -43,7 +43,7 @@ def why_no_node(
     The slot's present tasks count as gone, except for `beside`.
     """
     without, name = frozenset(x.id for x in slot.tasks if x is not beside), service.spec.name
-    if spec.anchor_service is not None:
+    if spec.main_service is not None:
         return place_beside(state, service, slot, spec, without).against
     without |= frozenset(sidecar_tasks(state.view, name, slot.number))
     home = home_of(state, service, slot.number, spec)

@@ -16,7 +16,7 @@ from meshswarm.control.nodes.drain import is_leaving, leaves, moves
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.held_back import why_held_back, why_no_node
 from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
-from meshswarm.control.scheduling.followers import followers_of
+from meshswarm.control.scheduling.sidecars import sidecars_of
 from meshswarm.control.services.dependencies import runs_to_its_end, unmet
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import Slot, is_outdated
@@ -100,7 +100,7 @@ def with_order(view: View, spec: ServiceSpec, policy: UpdatePolicy) -> UpdatePol
     Sidecars stay with the old task until that stops, so their main container gains nothing by
     starting first: its new task would get traffic without them, or never become healthy.
     """
-    if policy.prefers_start_first and followers_of(view, spec.name):
+    if policy.prefers_start_first and sidecars_of(view, spec.name):
         return policy
     return in_effect(spec, policy)
 
@@ -209,7 +209,7 @@ def _rollout_turns(
 
 def _spare(service: Service, slots: Sequence[Slot], standing: Standing) -> float:
     """Return how many serving tasks may stop. While added replicas start, the last one stays."""
-    if service.spec.mode.is_global or service.spec.task.anchor_service is not None:
+    if service.spec.mode.is_global or service.spec.task.main_service is not None:
         return math.inf
     is_growing = any(slot.latest is None for slot in slots) or any(
         all(task.revision == service.revision for task in slot.tasks) for slot in standing.busy

@@ -1,4 +1,4 @@
-"""Place sidecars: each starts on the node of its main container, or waits (see `followers`)."""
+"""Place sidecars: each starts on the node of its main container, or waits (see `sidecars`)."""
 
 from collections.abc import Collection
 
@@ -7,10 +7,10 @@ from attrs import evolve, frozen
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import Refusal
 from meshswarm.control.scheduling.fit import misfit
-from meshswarm.control.scheduling.followers import anchor_of, is_cut_off
 from meshswarm.control.scheduling.loads import ClaimedLoad, Load
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.preempt import outranked_by
+from meshswarm.control.scheduling.sidecars import is_cut_off, main_task_of
 from meshswarm.control.scheduling.units import single
 from meshswarm.control.services.restart import why_over
 from meshswarm.control.services.slots import Slot
@@ -27,7 +27,7 @@ from meshswarm.store.view import View
 class Beside:
     """The main container beside which a sidecar would start, and whether it can."""
 
-    anchor: Task | None = None
+    main: Task | None = None
     """The main container's task; None if no such task has a node."""
     node: Node | None = None
     """The main container's node. It counts as active here, even if it is paused or drained."""
@@ -45,7 +45,7 @@ def next_beside(view: View, service: Service, slot: Slot) -> Beside | None:
     Return None if the service follows no other, or if nothing will replace the slot's last task.
     """
     spec = service.spec.task
-    if spec.anchor_service is None or why_over(view, service, slot) is not None:
+    if spec.main_service is None or why_over(view, service, slot) is not None:
         return None
     stopping = [task.id for task in slot.stopping]
     return place_beside(PassState(view, view.clock_ms), service, slot, spec, stopping)
@@ -60,22 +60,22 @@ def place_beside(
 ) -> Beside:
     """Return where the slot's next task with this spec runs; ignore the tasks in `without`."""
     view = state.view
-    anchor = anchor_of(view, spec, slot.number, slot.node_id)
-    if anchor is None or anchor.node_id is None:
-        return _without_anchor(view, spec, slot)
+    main = main_task_of(view, spec, slot.number, slot.node_id)
+    if main is None or main.node_id is None:
+        return _without_main(view, spec, slot)
     # A paused or drained node takes no new tasks, but a sidecar must be beside its main container.
-    node = evolve(view.nodes[anchor.node_id], availability=Availability.ACTIVE)
+    node = evolve(view.nodes[main.node_id], availability=Availability.ACTIVE)
     load, found = judge_on(state, service, slot, spec, node, without)
-    against = "" if found is None else f"it runs beside {anchor.name} on {node.name}, which {found}"
+    against = "" if found is None else f"it runs beside {main.name} on {node.name}, which {found}"
     home = home_of(state, service, slot.number, spec)
     if not against and home is not None and home.is_firm and node.id not in home.nodes:
         volumes = ", ".join(volume for volume, _ in home.places)
         against = (
-            f"it runs beside {anchor.name} on {node.name}, which lacks its data ({volumes}); "
+            f"it runs beside {main.name} on {node.name}, which lacks its data ({volumes}); "
             f"to have both start where the data is: "
-            f"`meshswarm service restart {spec.anchor_service}`"
+            f"`meshswarm service restart {spec.main_service}`"
         )
-    return Beside(anchor=anchor, node=node, load=load, against=against)
+    return Beside(main=main, node=node, load=load, against=against)
 
 
 def judge_on(
@@ -94,16 +94,16 @@ def judge_on(
     return load, misfit(unit, node, load)
 
 
-def _without_anchor(view: View, spec: TaskSpec, slot: Slot) -> Beside:
+def _without_main(view: View, spec: TaskSpec, slot: Slot) -> Beside:
     """Return why the slot has no main container yet."""
-    name = spec.anchor_service or ""
-    anchor = view.service_named(name)
+    name = spec.main_service or ""
+    main = view.service_named(name)
     whose = f"whose {spec.shared} it shares"
-    if anchor is None:
+    if main is None:
         missing = f"it waits for {name}, {whose}: there is no such service"
         return Beside(against=missing, needs_user=True)
-    if slot.number > anchor.spec.replicas:
-        replicas = f"{anchor.spec.replicas} replica{'s' if anchor.spec.replicas != 1 else ''}"
+    if slot.number > main.spec.replicas:
+        replicas = f"{main.spec.replicas} replica{'s' if main.spec.replicas != 1 else ''}"
         return Beside(
             against=f"it waits for {name}.{slot.number}, {whose}: {name} has {replicas}; "
             f"`meshswarm service scale {name}={slot.number}` starts it",

@@ -13,7 +13,7 @@ from meshswarm.control.scheduling.claimants import Request, moves_in, returns_to
 from meshswarm.control.scheduling.filters import devices_for, suits
 from meshswarm.control.scheduling.fit import CAPACITY, fits
 from meshswarm.control.scheduling.loads import Claim, Load, Occupied, load_of, more_of, with_claims
-from meshswarm.control.scheduling.priorities import lesser, making_way
+from meshswarm.control.scheduling.priorities import lesser, preemptible
 from meshswarm.control.scheduling.units import Unit
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import Node
@@ -89,7 +89,7 @@ class Claims:
             return True
         own = {view.service_ids[name] for name, _ in request.unit.tasks}
         outranks = lesser(view, request.unit.priority) - own if request.preempts else frozenset()
-        of_tasks = load_of(view, node_id, without=set(making_way(view, node_id, outranks)))
+        of_tasks = load_of(view, node_id, without=set(preemptible(view, node_id, outranks)))
         load = with_claims(of_tasks, against(view, others, rest, outranks))
         if claim := _claim(request, rest, view.nodes[node_id], load):
             found[node_id].append(claim)

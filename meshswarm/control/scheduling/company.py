@@ -3,7 +3,7 @@
 A task is placed beside that service (`affinity`), but the other task may leave the node later.
 """
 
-from meshswarm.control.scheduling.followers import with_followers
+from meshswarm.control.scheduling.sidecars import with_sidecars
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.service import Service, TaskSpec
@@ -51,7 +51,7 @@ def _needed(view: View, name: str, spec: TaskSpec) -> tuple[str, ...]:
     """Return the targets of the required affinities. Those of sidecars count: they share a node."""
     if not spec.placement.affinities and name not in view.dependents:
         return ()
-    rules = with_followers(view, name, spec).placement.affinities
+    rules = with_sidecars(view, name, spec).placement.affinities
     return tuple(
         rule.service
         for rule in rules

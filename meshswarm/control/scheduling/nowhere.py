@@ -5,9 +5,9 @@ from collections.abc import Collection
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import Refusal, in_one_sentence
 from meshswarm.control.scheduling.fit import misfit
-from meshswarm.control.scheduling.followers import followers_of, with_followers
 from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.occupancy import Occupancy
+from meshswarm.control.scheduling.sidecars import sidecars_of, with_sidecars
 from meshswarm.control.scheduling.units import ANY_SLOT, single
 from meshswarm.control.volumes.home import Home
 from meshswarm.control.volumes.homes import why_not_home
@@ -40,7 +40,7 @@ def why_nowhere(
         or why == _why_nowhere(state, spec, name, without, only, home, slot)
     ):
         return why[:MAX_MESSAGE]
-    others = ", ".join(one.spec.name for one in followers_of(state.view, name))
+    others = ", ".join(one.spec.name for one in sidecars_of(state.view, name))
     beside = f" (a node must suit {others} too: they run beside it)"
     return why[: MAX_MESSAGE - len(beside)] + beside
 
@@ -48,9 +48,9 @@ def why_nowhere(
 def spec_to_place(
     state: PassState, spec: TaskSpec, name: str, without: Collection[TaskId], home: Home | None
 ) -> TaskSpec:
-    """Return the spec `with_followers`. A sidecar's release that fits nowhere does not count."""
-    whole = with_followers(state.view, name, spec)
-    if whole is spec or (least := with_followers(state.view, name, spec, at_least=True)) == whole:
+    """Return the spec `with_sidecars`. A sidecar's release that fits nowhere does not count."""
+    whole = with_sidecars(state.view, name, spec)
+    if whole is spec or (least := with_sidecars(state.view, name, spec, at_least=True)) == whole:
         return whole
     return least if _why_nowhere(state, whole, name, without, None, home) else whole
 

@@ -6,7 +6,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.claims import against, claims_in, share_of
 from meshswarm.control.scheduling.fit import CAPACITY, misfit
 from meshswarm.control.scheduling.loads import Load, Occupied, load_of, with_claims
-from meshswarm.control.scheduling.priorities import making_way
+from meshswarm.control.scheduling.priorities import preemptible
 from meshswarm.control.scheduling.units import Unit
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.store.lookups.volumes import slot_of
@@ -68,7 +68,7 @@ def shortage(
     node, first = view.nodes[node_id], list(first)
     both = Unit(slots=unit.slots.union(*(one.slots for one in first)))
     own = (one.id for one in view.tasks_on(node_id) if both.fills(one.service_name, slot_of(one)))
-    load = load_of(view, node_id, without={*own, *making_way(view, node_id, outranks)})
+    load = load_of(view, node_id, without={*own, *preemptible(view, node_id, outranks)})
     for other in first:
         load = load.and_of(share_of(other, node, load))
     claims = against(view, claims_in(view).on(node_id), both, outranks)

@@ -17,11 +17,11 @@ from attrs import frozen
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import filters_by_load, suits
 from meshswarm.control.scheduling.fit import fits
-from meshswarm.control.scheduling.followers import anchors_of, with_followers
 from meshswarm.control.scheduling.loads import more_of
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.priorities import budget_of, lesser, priority_of
+from meshswarm.control.scheduling.sidecars import main_services_of, with_sidecars
 from meshswarm.control.scheduling.units import single
 from meshswarm.control.volumes.host_volumes import held_by
 from meshswarm.ids import NodeId, ServiceId, TaskId
@@ -88,7 +88,7 @@ def can_preempt_for(
     """Return whether `preempt_for` would find a node for one task, once those in `without` end."""
     if not (outranked := outranked_by(state.view, service)):
         return False
-    spec = with_followers(state.view, service.spec.name, service.spec.task)
+    spec = with_sidecars(state.view, service.spec.name, service.spec.task)
     preemption = _Preemption(state, service.spec.name, spec, outranked, without)
     own = {state.view.tasks[task_id].node_id for task_id in without}
     refused = state.without_offer.setdefault((service.id, len(state.commands)), set())
@@ -99,7 +99,7 @@ def can_preempt_for(
     return False
 
 
-def is_made_way_for(view: View, service: Service) -> bool:
+def has_preempted(view: View, service: Service) -> bool:
     """Return whether an earlier pass has stopped other tasks for one that still waits."""
     waiting = (view.tasks[task_id] for task_id in view.unplaced.get(service.id, ()))
     return any(task.status.reason is Reason.WAITS_FOR_ROOM for task in waiting)
@@ -107,8 +107,8 @@ def is_made_way_for(view: View, service: Service) -> bool:
 
 def outranked_by(view: View, service: Service) -> frozenset[ServiceId]:
     """Return the services whose tasks and claims yield to this one. Its main container does not."""
-    anchors = {one.id for one in anchors_of(view, service)}
-    return lesser(view, priority_of(view, service)) - anchors
+    mains = {one.id for one in main_services_of(view, service)}
+    return lesser(view, priority_of(view, service)) - mains
 
 
 def _suited_nodes(state: PassState, spec: TaskSpec, only: Collection[NodeId] | None) -> list[Node]:

@@ -8,7 +8,7 @@ count, not what runs: a priority that changed during a takeover could end the ta
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
-from meshswarm.control.scheduling.followers import anchors_of
+from meshswarm.control.scheduling.sidecars import main_services_of
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import data_paths
@@ -45,9 +45,11 @@ def inherited(specs: Collection[ServiceSpec], groups: Iterable[VolumeGroup]) -> 
     needed, reached, found = set[str](), set[str](), dict[str, int]()
     for user in important:
         first = [user.name, *databases.get(user.stack or "", ())]
-        keepers = [name for name in _reach(first, uses, needed) if _is_heir(named[name])]
-        heirs = (named[name] for name in _reach(keepers, beside, reached))
-        found |= {one.name: user.priority for one in heirs if 0 <= one.priority < user.priority}
+        keepers = [name for name in _reach(first, uses, needed) if _inherits(named[name])]
+        inheriting = (named[name] for name in _reach(keepers, beside, reached))
+        found |= {
+            one.name: user.priority for one in inheriting if 0 <= one.priority < user.priority
+        }
     return found
 
 
@@ -81,9 +83,9 @@ def _companions(specs: Collection[ServiceSpec], groups: Iterable[VolumeGroup]) -
     """Return for each service those that move with it: by a shared namespace, or a volume group."""
     found: dict[str, list[str]] = {one.name: [] for one in specs}
     for one in specs:
-        if (anchor := one.task.anchor_service or "") in found:
-            found[one.name].append(anchor)
-            found[anchor].append(one.name)
+        if (main := one.task.main_service or "") in found:
+            found[one.name].append(main)
+            found[main].append(one.name)
     databases = {one.name for one in specs if one.standby and one.priority >= 0}
     for row in groups:
         for name in databases.intersection(row.services):
@@ -95,7 +97,7 @@ def _streams(spec: ServiceSpec) -> bool:
     return spec.standby is not None and spec.standby.streams
 
 
-def _is_heir(spec: ServiceSpec) -> bool:
+def _inherits(spec: ServiceSpec) -> bool:
     """Return whether the service keeps data, and is not dispensable."""
     return spec.priority >= 0 and bool(spec.standby or volumes_of(spec.task) or data_paths(spec))
 
@@ -112,11 +114,13 @@ def immovable(view: View) -> Iterator[ServiceId]:
     A stream moves only to a synchronous copy, and gets one only while its server runs.
     """
     for row in view.volume_sets.values():
-        if row.stream.sync or row.obstacle or not (row.stream.heir or is_switching(row)):
+        if row.stream.sync or row.obstacle or not (row.stream.candidate or is_switching(row)):
             continue
-        has_heir = any(can_start_groups(view, x.node_id) and not x.obstacle for x in row.standbys)
-        if has_heir and (service := view.service_named(row.stream.service)):
-            yield from (one.id for one in (service, *anchors_of(view, service)))
+        has_candidate = any(
+            can_start_groups(view, x.node_id) and not x.obstacle for x in row.standbys
+        )
+        if has_candidate and (service := view.service_named(row.stream.service)):
+            yield from (one.id for one in (service, *main_services_of(view, service)))
 
 
 def budget_of(view: View, service: Service, *, with_handovers: bool = True) -> float:
@@ -161,7 +165,7 @@ def _wanted(spec: ServiceSpec, tasks: Iterable[Task]) -> int:
     return len({task.slot or task.node_id for task in tasks if task.is_live})
 
 
-def making_way(view: View, node_id: NodeId, outranks: Collection[ServiceId]) -> Iterator[TaskId]:
+def preemptible(view: View, node_id: NodeId, outranks: Collection[ServiceId]) -> Iterator[TaskId]:
     """Yield the node's tasks that are leaving it, and those of `outranks` that may be stopped."""
     victims: defaultdict[ServiceId, list[TaskId]] = defaultdict(list)
     for task in view.tasks_on(node_id):

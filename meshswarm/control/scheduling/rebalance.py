@@ -19,10 +19,10 @@ from meshswarm.control.nodes.drain import is_leaving, is_misplaced, runs_alone, 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import filters_by_load, suits, value_of
 from meshswarm.control.scheduling.fit import fits
-from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.scheduling.loads import More, Occupied, more_of, with_task
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.score import MEMORY_BYTES, NANO_CPUS, WHOLE
+from meshswarm.control.scheduling.sidecars import sidecars_of
 from meshswarm.control.scheduling.units import Unit
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
@@ -88,7 +88,7 @@ def _board(state: PassState, service: Service) -> _Board | None:
         return None
     if spec.placement.strategy is not Strategy.SPREAD or runs_alone(service, spec):
         return None
-    if spec.anchor_service is not None or followers_of(view, service.spec.name):
+    if spec.main_service is not None or sidecars_of(view, service.spec.name):
         return None  # a move interrupts all tasks that run beside each other
     tasks = [task for task in view.tasks_of(service.id) if not task.status.state.is_terminal]
     if volumes_of(spec) or data_paths(service.spec) or group_of(view, service):

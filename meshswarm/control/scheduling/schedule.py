@@ -25,7 +25,6 @@ from meshswarm.control.scheduling.filters import (
     suits,
 )
 from meshswarm.control.scheduling.fit import fits
-from meshswarm.control.scheduling.followers import followers_of, sidecar_tasks
 from meshswarm.control.scheduling.loads import Load, Occupied, more_of, with_task
 from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.nowhere import spec_to_place, why_nowhere
@@ -34,6 +33,7 @@ from meshswarm.control.scheduling.outgoing import about_to_stop, outgoing
 from meshswarm.control.scheduling.preempt import outranked_by, preempt_for
 from meshswarm.control.scheduling.priorities import lesser, priority_of
 from meshswarm.control.scheduling.score import Score, Standing, recent_failures
+from meshswarm.control.scheduling.sidecars import sidecar_tasks, sidecars_of
 from meshswarm.control.scheduling.spread_tree import branches, counts_by_path, path_reader
 from meshswarm.control.scheduling.units import NO_SLOT, Unit, single
 from meshswarm.control.volumes.home import Home
@@ -150,7 +150,7 @@ def _reason_of(home: Home | None) -> Reason:
 
 def _are_alike(view: View, service: Service) -> bool:
     """Return whether neither volumes nor co-location decide where a slot of the service goes."""
-    if service.spec.task.mounts or followers_of(view, service.spec.name) or group_of(view, service):
+    if service.spec.task.mounts or sidecars_of(view, service.spec.name) or group_of(view, service):
         return False
     return all(held.unnamed_of != service.id for held in view.held_volumes.values())
 
@@ -205,12 +205,12 @@ def _groups(
     members = {}
     revisions = state.view.revisions[service.id]
     everyone: list[Waiting] = [*_by_claim(state, waiting), *drafts]
-    if followers := followers_of(state.view, service.spec.name):
+    if sidecars := sidecars_of(state.view, service.spec.name):
         for one in everyone:
             beside = sidecar_tasks(state.view, service.spec.name, one.slot)
             stopping.setdefault(one.slot, []).extend(beside)
     may_have_home = bool(
-        state.view.held_volumes or followers or group_of(state.view, service)
+        state.view.held_volumes or sidecars or group_of(state.view, service)
     ) or any(row.task.mounts for row in revisions.values())
     home, locked = None, UNLOCKED
     for one in everyone:
@@ -291,7 +291,7 @@ def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> S
         tree.take(take)
     loads = {} if name in state.view.dependents else follow.loads()  # sidecars only have claims
     state.do_all(bound, {key: load for key, load in loads.items() if key not in special})
-    state.disturbed.update(one.id for one in followers_of(state.view, name) if bound)
+    state.disturbed.update(one.id for one in sidecars_of(state.view, name) if bound)
     state.is_full |= bool(tree) and len(bound) < len(group.members)
     return group.members[len(bound) :]
 

@@ -10,8 +10,8 @@ from attrs import evolve, frozen
 
 from meshswarm.control.colocation.finding import bonded, bonds_of, partners_of
 from meshswarm.control.colocation.groups import groups_in
-from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.scheduling.priorities import priority_of
+from meshswarm.control.scheduling.sidecars import sidecars_of
 from meshswarm.control.services.fallback_spec import fallback_spec
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import Slot, is_halted, slots_of
@@ -62,7 +62,7 @@ class Unit:
 
 def single(view: View, name: str, spec: TaskSpec, slots: Iterable[object] = (ANY_SLOT,)) -> Unit:
     """Return the unit of one task, for one of these slots. `spec` includes its sidecars' needs."""
-    names = (name, *(one.spec.name for one in followers_of(view, name)))
+    names = (name, *(one.spec.name for one in sidecars_of(view, name)))
     return Unit(tasks=((name, spec),), slots=frozenset((x, str(n)) for n in slots for x in names))
 
 
@@ -89,8 +89,8 @@ def unit_of(view: View, node_id: NodeId, volumes: Collection[str]) -> Unit:
     running = {(x.name, n): is_essential for x, n, is_essential in slots if n in numbers[x.name]}
     parts = []
     for name, number in running:
-        if (main := view.find_service(name)).spec.task.anchor_service is None:
-            others = (x for x in followers_of(view, name) if (x.spec.name, number) in running)
+        if (main := view.find_service(name)).spec.task.main_service is None:
+            others = (x for x in sidecars_of(view, name) if (x.spec.name, number) in running)
             family = [main, *others]
             is_essential = any(running[one.spec.name, number] for one in family)
             parts.append(evolve(part_of(view, family, number), is_essential=is_essential))

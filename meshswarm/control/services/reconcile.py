@@ -27,7 +27,7 @@ from meshswarm.control.rollouts.turns import (
     policy_of,
 )
 from meshswarm.control.scheduling.beside import end_cut_off
-from meshswarm.control.scheduling.followers import followers_of
+from meshswarm.control.scheduling.sidecars import sidecars_of
 from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.handover import is_called_off, still_serving, waits_for_fetch
 from meshswarm.control.services.idle_slots import ServiceSlots
@@ -61,7 +61,7 @@ def reconcile(state: PassState, service_id: ServiceId) -> list[CreateTask]:
     end_delays(state, service)
     if service.spec.mode.is_job:
         return reconcile_run(state, service)
-    if service.spec.task.anchor_service is not None:
+    if service.spec.task.main_service is not None:
         end_cut_off(state, service_id)
     wanted, unwanted, counted = _divide_slots(state, service)
     if unwanted:
@@ -126,8 +126,8 @@ def _divide_slots(
         counted = SettledSlots(slots, frozenset(on_dead & slots.settled))
         watched = {*unsettled, *counted.on_dead_nodes, *slots.finished.troubled}
         others += slots.numbered(sorted(watched))
-    shares = service.spec.task.anchor_service is not None
-    is_paired = shares or bool(followers_of(state.view, service.spec.name))
+    shares = service.spec.task.main_service is not None
+    is_paired = shares or bool(sidecars_of(state.view, service.spec.name))
     return *_replicated(state, service, slots, others, is_paired=is_paired), counted
 
 

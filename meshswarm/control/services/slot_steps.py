@@ -6,8 +6,8 @@ from meshswarm.control.nodes.drain import is_overdue
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import judge_on, place_beside
 from meshswarm.control.scheduling.filters import granted, holds
-from meshswarm.control.scheduling.followers import with_anchors
 from meshswarm.control.scheduling.preempt import preempt_for
+from meshswarm.control.scheduling.sidecars import with_main_services
 from meshswarm.control.services.restart import Successor, restart_of, successor
 from meshswarm.control.services.slots import Slot, slots_of, was_interrupted, without_trials
 from meshswarm.control.services.start_order import starts_later
@@ -29,7 +29,7 @@ def slots_by_node(
     On a drained node the service's task is the last to go, or goes at the deadline: the other tasks
     there may need it.
     """
-    service = with_anchors(state.view, service)
+    service = with_main_services(state.view, service)
     wanted_on = {node.id for node in state.view.sorted_nodes() if belongs_on(service, node)}
     present = {slot.node_id: slot for slot in slots if slot.number == 0 and slot.node_id}
     wanted_on |= {
@@ -64,7 +64,7 @@ def slots_wanted(view: View, service: Service) -> list[Slot]:
     """Return the slots that the service should have, including those without a task."""
     present = [slot for slot in slots_of(view.tasks_of(service.id)) if not slot.is_left]
     if service.spec.mode.is_global:
-        service = with_anchors(view, service)
+        service = with_main_services(view, service)
         by_node = {slot.node_id: slot for slot in present if slot.number == 0}
         return [
             by_node.get(node.id, Slot(number=0, node_id=node.id))
@@ -165,10 +165,10 @@ def draft(
     moment = (view.term, view.index)
     task_id = TaskId(digest_id(service.id, slot.number, slot.node_id or "", *moment, latest))
     devices: tuple[DeviceGrant, ...] = ()
-    spec, node_id, anchor = view.revisions[service.id][following.revision].task, slot.node_id, None
+    spec, node_id, main = view.revisions[service.id][following.revision].task, slot.node_id, None
     leaving = [task.id for task in before if task.ending is not Reason.PREEMPTED]
     leaving += [replaces.id] if replaces else []
-    if spec.anchor_service is not None:
+    if spec.main_service is not None:
         if any(task.ending is Reason.PREEMPTED for task in before):
             return None  # the node's free capacity is meant for the task that preempts this one
         beside = place_beside(state, service, slot, spec, leaving)
@@ -176,7 +176,7 @@ def draft(
             if beside.node is not None:
                 preempt_for(state, service, spec, [task_id], only=(beside.node.id,))
             return None
-        node_id, anchor = beside.node.id, beside.anchor
+        node_id, main = beside.node.id, beside.main
         devices = granted(beside.node, spec, beside.load)
     elif slot.node_id is not None:
         node = view.nodes[slot.node_id]
@@ -199,7 +199,7 @@ def draft(
         slot=slot.number,
         revision=following.revision,
         node_id=node_id,
-        network_task=anchor.id if anchor else None,
+        network_task=main.id if main else None,
         desired=DesiredState.FETCHED if replaces else desired,
         attempt=following.attempt,
         not_before_ms=following.not_before_ms,

@@ -34,9 +34,7 @@ def lack_of_capacity(view: View, row: VolumeGroup, node_id: NodeId) -> str:
         if lack := next(filter(None, (why_cannot_start(view, x, node_id) for x in fellows)), ""):
             return lack
         # Tasks that a move does not stop follow it later, and healthy tasks preempt none.
-        stopped = {
-            one.id for one in tasks_beside(view, row.primary, row.volumes, with_anchors=True)
-        }
+        stopped = {one.id for one in tasks_beside(view, row.primary, row.volumes, with_mains=True)}
         others = (
             one for one in view.tasks_on(row.primary) if one.is_live and one.id not in stopped
         )

@@ -21,7 +21,7 @@ from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.store.lookups.standby import why_cannot_start
 from meshswarm.store.lookups.streams import why_no_groups
-from meshswarm.store.topics.standby import CloseWayBack
+from meshswarm.store.topics.standby import CloseFailback
 from meshswarm.store.view import View
 
 FAILURES = 4
@@ -128,12 +128,12 @@ def awaits_copies(view: View, node_id: NodeId, *, must_go: bool) -> bool:
     return any(not row.policy.streams or users_of(view, row) for row in rows)
 
 
-def close_way_back(state: PassState, row: VolumeGroup) -> None:
+def close_failback(state: PassState, row: VolumeGroup) -> None:
     """Stop offering a lost primary's data once the tasks have worked without it."""
-    since_ms = working_since_ms(state.view, row, state.now_ms) if row.way_back else None
+    since_ms = working_since_ms(state.view, row, state.now_ms) if row.failback_epoch else None
     if since_ms is None:
         return
     if state.now_ms < since_ms + WORKED_MS:
         state.wake(since_ms + WORKED_MS)
     else:
-        state.do(CloseWayBack(id=row.id))
+        state.do(CloseFailback(id=row.id))

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 from itertools import takewhile
 
 from meshswarm.control.standby.capacity import lack_everywhere, lack_of_capacity
-from meshswarm.formats.text_codes import WAY_BACK
+from meshswarm.formats.text_codes import FAILBACK
 from meshswarm.model.backup import REPLACED_DAYS
 from meshswarm.model.standby import Switch, VolumeGroup
 from meshswarm.store.lookups.standby import can_start_groups
@@ -37,7 +37,7 @@ def last_retained(view: View, row: VolumeGroup) -> Switch | None:
     if not all(is_lost(view, one) for one in (row.primary, *whole_copies(view, row))):
         return None
     since_ms = view.clock_ms - REPLACED_DAYS * 86_400_000
-    kept = takewhile(lambda one: one.cause != WAY_BACK and one.at_ms > since_ms, row.history[::-1])
+    kept = takewhile(lambda one: one.cause != FAILBACK and one.at_ms > since_ms, row.history[::-1])
     return next(
         (one for one in kept if one.is_measured and can_start_groups(view, one.source)), None
     )

@@ -18,10 +18,10 @@ from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.standby import CopyState, Standby, TakeoverKind, VolumeGroup
 from meshswarm.store.lookups.standby import (
     addresses_in,
-    follower_addresses,
     members_of,
     needs_capacity,
     sorted_groups,
+    standby_addresses,
     why_cannot_start,
 )
 from meshswarm.store.lookups.streams import streamed
@@ -53,19 +53,19 @@ def choose_standbys(state: PassState) -> None:
     rows = sorted_groups(state.view)
     copies = Counter(one.node_id for row in rows for one in row.standbys)
     for row in rows:
-        nodes, heir = state.view.nodes, row.stream.heir
+        nodes, candidate = state.view.nodes, row.stream.candidate
         before = {one.node_id for one in row.standbys}
         chosen = before & nodes.keys()
         if row.takeover is None:
             if not row.is_ended and row.primary in nodes and nodes[row.primary].state in ANSWERING:
-                chosen, heir = _chosen(state, row, copies)
+                chosen, candidate = _chosen(state, row, copies)
             if chosen != before or not all(one in nodes for one in row.dropped):
                 copies.update(chosen - before)
                 state.do(SetStandbys(id=row.id, node_ids=tuple(sorted(chosen))))
         if state.commands and needs_capacity(state.view, row):
             state.wake(state.now_ms)  # a takeover may wait for capacity that this pass has freed
         if row.policy.streams and row.id in state.view.volume_sets:
-            _guide(state, state.view.volume_sets[row.id], heir)
+            _guide(state, state.view.volume_sets[row.id], candidate)
 
 
 def _follow(state: PassState, row: VolumeGroup, first: VolumeGroup) -> None:
@@ -83,7 +83,7 @@ def _follow(state: PassState, row: VolumeGroup, first: VolumeGroup) -> None:
             state.do(MoveVolumeGroup(id=row.id, node_id=target))
 
 
-def _guide(state: PassState, row: VolumeGroup, heir: NodeId | None) -> None:
+def _guide(state: PassState, row: VolumeGroup, candidate: NodeId | None) -> None:
     """Keep a streamed group's failover candidate and addresses current; end a hold that lasts."""
     view, stream = state.view, row.stream
     uses = (use for spec in streamed(members_of(view, row)) for use in spec.task.networks)
@@ -93,11 +93,15 @@ def _guide(state: PassState, row: VolumeGroup, heir: NodeId | None) -> None:
     if stream.held_ms and not is_late:
         state.wake(stream.held_ms + HOLD_MS)
     addresses = addresses_in(view, row, network)
-    used = len(view.addresses.get(network, ())) + len(follower_addresses(view))
+    used = len(view.addresses.get(network, ())) + len(standby_addresses(view))
     lacks = network and len(addresses) < len(row.standbys) and used < MAX_ADDRESSED_TASKS
-    is_same = (heir, network, addresses) == (stream.heir, stream.network, stream.addresses)
+    is_same = (candidate, network, addresses) == (
+        stream.candidate,
+        stream.network,
+        stream.addresses,
+    )
     if lacks or is_late or not is_same:
-        state.do(GuideStream(id=row.id, heir=heir, network=network, ends_hold=is_late))
+        state.do(GuideStream(id=row.id, candidate=candidate, network=network, ends_hold=is_late))
 
 
 def _chosen(
@@ -134,8 +138,8 @@ def _chosen(
     elif not whole.issuperset(node.id for node in best):
         chosen |= {one.node_id for one in present if _is_worth_keeping(view, row, one)}
         chosen |= {copy.node_id for copy in present if _needs_only_difference(view, row, copy)}
-    heir = row.moves_to if row.moves_to in chosen else next((node.id for node in best), None)
-    return {node_id for node_id in chosen if node_id is not None}, heir
+    candidate = row.moves_to if row.moves_to in chosen else next((node.id for node in best), None)
+    return {node_id for node_id in chosen if node_id is not None}, candidate
 
 
 def _parting(view: View, row: VolumeGroup, nodes: list[Node]) -> dict[NodeId, tuple[bool, bool]]:

@@ -23,7 +23,7 @@ from meshswarm.control.standby.capacity import (
 )
 from meshswarm.control.standby.leaving import (
     cause_to_leave,
-    close_way_back,
+    close_failback,
     is_unsuited,
     stays_in_shutdown,
     users_of,
@@ -95,7 +95,7 @@ def groups_rest(state: PassState) -> bool:
     is_timed = any(
         row.takeover
         or row.failure
-        or row.way_back
+        or row.failback_epoch
         or row.stream.held_ms
         or archived_by_ms(view, row)
         or any(one.obstacle for one in row.standbys)
@@ -125,7 +125,7 @@ def drive_takeovers(
                 state.do(CancelTakeover(id=row.id, takeover=row.takeover.number))
             else:
                 _hand_over(state, row, row.takeover)
-        close_way_back(state, row)
+        close_failback(state, row)
 
 
 # --- a lost primary -------------------------------------------------------------------------------
@@ -274,8 +274,10 @@ def _may_seize(view: View, row: VolumeGroup, now_ms: int) -> bool:
     primary = view.nodes[row.primary]
     is_ill = primary.is_unhealthy_for_groups and not primary.suffers(ConditionKind.STOPPING)
     nodes = (view.nodes[one.node_id] for one in takers_of(view, row) if _is_new(row, one, now_ms))
-    has_heir = any(_takes_group(view, row, x) and not x.description.low_volume_pool for x in nodes)
-    return is_ill and has_heir and not _is_unused(view, row)
+    has_candidate = any(
+        _takes_group(view, row, x) and not x.description.low_volume_pool for x in nodes
+    )
+    return is_ill and has_candidate and not _is_unused(view, row)
 
 
 def _is_new(row: VolumeGroup, standby: Standby, now_ms: int) -> bool:
@@ -305,7 +307,7 @@ def _take_from_unhealthy(state: PassState, row: VolumeGroup, takeover: Takeover)
         state.do(evolve(cancel, message=TOO_OLD))
     else:
         state.wake(takeover.began_ms + STALL_MS)
-        stop_tasks(state, tasks_beside(view, row.primary, row.volumes, with_anchors=True))
+        stop_tasks(state, tasks_beside(view, row.primary, row.volumes, with_mains=True))
         _switch_to_best(state, row, takeover)
 
 
@@ -501,7 +503,7 @@ def _hand_over(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:
         state.do(CancelTakeover(id=row.id, takeover=takeover.number, message=message))
         return
     state.wake(takeover.began_ms + allowed_ms)
-    if tasks := tasks_beside(view, row.primary, row.volumes, with_anchors=target != row.primary):
+    if tasks := tasks_beside(view, row.primary, row.volumes, with_mains=target != row.primary):
         (stop_tasks if may_seize else stop_in_order)(state, tasks)
     elif not is_move or (standby is not None and standby.offer is not None):
         state.do(_switch(state.view, row, takeover, target))

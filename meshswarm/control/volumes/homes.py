@@ -18,9 +18,9 @@ from meshswarm.control.colocation.groups import common_nodes, company_in_words, 
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import Refusal, suits
 from meshswarm.control.scheduling.fit import misfit
-from meshswarm.control.scheduling.followers import followers_of
 from meshswarm.control.scheduling.loads import Occupied, shunned_by
 from meshswarm.control.scheduling.low_disks import waits_for_space
+from meshswarm.control.scheduling.sidecars import sidecars_of
 from meshswarm.control.scheduling.units import single
 from meshswarm.control.standby.candidates import can_run, is_only_manager, is_open
 from meshswarm.control.standby.prospects import prospect_of
@@ -50,7 +50,7 @@ MOST_NODES = 5
 def home_of(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
     """Return the nodes of a slot's data or of its group; None if the slot may start anywhere."""
     home = _data_home(state, service, slot, spec)
-    if not slot or spec.anchor_service is not None or (home and home.is_firm):
+    if not slot or spec.main_service is not None or (home and home.is_firm):
         return home
     group = group_of(state.view, service)
     if group is None:
@@ -103,10 +103,10 @@ def _group_home(
 def _data_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
     """Return the nodes that have the data of a slot and of its sidecars."""
     own = _own_home(state, service, slot, spec)
-    followers = followers_of(state.view, service.spec.name)
-    if not followers:
+    sidecars = sidecars_of(state.view, service.spec.name)
+    if not sidecars:
         return own
-    theirs = (_own_home(state, one, slot, one.spec.task) for one in followers)
+    theirs = (_own_home(state, one, slot, one.spec.task) for one in sidecars)
     homes = [home for home in (own, *theirs) if home is not None]
     homes = [home for home in homes if home.is_firm] or homes
     if not homes:

@@ -7,7 +7,7 @@ which a task writes counts as a volume, and has its path as its name.
 
 from meshswarm.control.colocation.groups import data_of, group_of, tasks_named
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.followers import followers_of
+from meshswarm.control.scheduling.sidecars import sidecars_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import data_paths, is_shared
 from meshswarm.model.node import NodeRole, NodeState
@@ -274,8 +274,8 @@ def held_by(view: View, task: Task) -> tuple[str, ...]:
     if service is None or task.node_id is None or not view.held_volumes:
         return ()
     found = _held(view, task, service, view.spec_of(task).task)
-    for follower in followers_of(view, task.service_name):
-        found += _held(view, task, follower, follower.spec.task)
+    for sidecar in sidecars_of(view, task.service_name):
+        found += _held(view, task, sidecar, sidecar.spec.task)
     if (group := group_of(view, service)) is not None:
         found += tuple(data_of(view, group).get(task.node_id, ()))
     return tuple(dict.fromkeys(found))

@@ -136,7 +136,7 @@ def _without_node(state: PassState, tasks: list[Task]) -> Outage | None:
     node, spec = view.nodes.get(first.node_id or NodeId("")), view.spec_of(first).task
     if node is None or not all(task.node_id and is_lost(view, task.node_id) for task in tasks):
         return None
-    if view.node_pools or spec.anchor_service is not None:
+    if view.node_pools or spec.main_service is not None:
         return None  # a pool may bring a node, and a sidecar comes back with its main container
     if first.slot and not why_nowhere(state, spec, first.service_name):
         return None

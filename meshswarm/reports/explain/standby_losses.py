@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from meshswarm.control.standby.leaving import is_failing, users_of, working_since_ms
-from meshswarm.formats.text_codes import WAY_BACK, in_words
+from meshswarm.formats.text_codes import FAILBACK, in_words
 from meshswarm.formats.wording import listed, span
 from meshswarm.model.standby import LEASE_S, Offer, Switch, TakeoverKind, VolumeGroup
 from meshswarm.reports.problems.problem import MAX_SENTENCE
-from meshswarm.store.lookups.standby import copied_ms, undone_by, volume_groups_of, way_back_of
+from meshswarm.store.lookups.standby import copied_ms, failback_of, undone_by, volume_groups_of
 from meshswarm.store.lookups.standby_prospects import Prospect
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
@@ -53,7 +53,7 @@ def switched(view: View, row: VolumeGroup, switch: Switch) -> str:
     source = switch.source_name or name_of(view, switch.source)
     names = (one.source_name for one in row.history if one.source == switch.target)
     target = next(filter(None, names), name_of(view, switch.target))
-    if switch.cause == WAY_BACK:
+    if switch.cause == FAILBACK:
         earlier = (one for one in row.history if one.epoch < switch.epoch)
         undone = [x for x in earlier if x.kind is TakeoverKind.LOST and x.source == switch.target]
         cost = _giving_up(undone[-1] if undone else None)
@@ -86,7 +86,7 @@ def recent_losses(row: VolumeGroup, now_ms: int) -> list[Switch]:
     """Return the takeovers of the last day that have lost writes and were not undone."""
     found: list[Switch] = []
     for one in row.history:
-        if one.cause == WAY_BACK:
+        if one.cause == FAILBACK:
             found = found[:-1] if found and found[-1].source == one.target else found
         elif lost_ms_of(one) != 0 and now_ms < one.at_ms + LOSS_TOLD_MS:
             found.append(one)
@@ -119,9 +119,9 @@ def losses_in_words(view: View, row: VolumeGroup, lost: Sequence[Switch]) -> str
     return app_title(view, row, MAX_SENTENCE - len(rest)) + rest
 
 
-def way_back(view: View, row: VolumeGroup) -> Prospect | None:
+def failback(view: View, row: VolumeGroup) -> Prospect | None:
     """Return how to undo a takeover after which the tasks fail; None if that does not apply."""
-    if (lost := way_back_of(view, row)) is None or not is_failing(view, row):
+    if (lost := failback_of(view, row)) is None or not is_failing(view, row):
         return None
     text = (
         f"{name_of(view, lost.source)} is back with its own data, to which {row.title} can return, "

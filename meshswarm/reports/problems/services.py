@@ -27,7 +27,11 @@ from meshswarm.reports.problems.problem import Problem, Remedy, run
 from meshswarm.reports.wording import Tone, node_name
 from meshswarm.store.lookups import vitals
 from meshswarm.store.lookups.jobs import has_failed, last_result
-from meshswarm.store.lookups.stack_revisions import migrations_run, revisions_of, way_back_for_data
+from meshswarm.store.lookups.stack_revisions import (
+    how_to_restore_data,
+    migrations_run,
+    revisions_of,
+)
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.volumes import owner_of, second_writers
 from meshswarm.store.view import View
@@ -103,7 +107,9 @@ def of_releases(view: View, now_ms: int) -> Iterator[Problem]:
             is_recent = now_ms - latest.created_at_ms < ROLLED_BACK_MS
             if failed.outcome is RevisionOutcome.ROLLED_BACK and is_recent:
                 ran = migrations_run(view, failed)
-                data = f"; {listed(ran)} has run; {way_back_for_data(view, failed)}" if ran else ""
+                data = (
+                    f"; {listed(ran)} has run; {how_to_restore_data(view, failed)}" if ran else ""
+                )
                 yield Problem(
                     Code.RELEASE_UNDONE,
                     name,

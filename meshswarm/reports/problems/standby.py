@@ -13,7 +13,7 @@ from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.control.standby.takeovers import Wait, best_offer, patience_ms, wait_of
 from meshswarm.control.standby.wanted import Wanted, slots_to_carry, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
-from meshswarm.formats.text_codes import DATA_GONE, WAY_BACK, in_words
+from meshswarm.formats.text_codes import DATA_GONE, FAILBACK, in_words
 from meshswarm.formats.wording import listed, seconds, span
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.node_condition import ConditionKind
@@ -135,7 +135,7 @@ def _of_unnamed(view: View, held: HeldVolumes) -> Iterator[GroupFinding]:
 def _of_volume_group(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
     volume, primary = row.main_volume, name_of(view, row.primary)
     yield from _of_history(view, row, now_ms)
-    if back := losses.way_back(view, row):
+    if back := losses.failback(view, row):
         said, harm = f"{volume} can return to its former primary", "later writes are lost"
         remedies = (Remedy("failback", "fail back", harm, back.command, volume),)
         found = GroupFinding(Code.FAILBACK_OFFERED, volume, said, back.text, remedies=remedies)
@@ -203,7 +203,7 @@ def _of_history(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFind
     """Yield what the takeovers and the failback of the last day have lost."""
     volume, name, last = row.main_volume, short_title(row), row.last_switch
     recent = [one for one in row.history if now_ms < one.at_ms + losses.LOSS_TOLD_MS]
-    for back in [one for one in recent if one.cause == WAY_BACK][-1:]:
+    for back in [one for one in recent if one.cause == FAILBACK][-1:]:
         said = f"{name} has given up writes in a failback"
         found = _of_loss(view, row, back, said, losses.switched(view, row, back), now_ms)
         yield evolve(found, lost_ms=None, is_due=False)  # there may have been no writes
@@ -223,11 +223,11 @@ def _of_loss(
 ) -> GroupFinding:
     source, is_well = name_of(view, last.source), can_start_groups(view, last.source)
     more = []
-    if last.is_measured or (is_well and (not last.epoch or last.cause == WAY_BACK)):
+    if last.is_measured or (is_well and (not last.epoch or last.cause == FAILBACK)):
         more = [f"{source} retains the lost writes that reached its disk, unless you remove them"]
     elif DATA_GONE in last.cause:
         more = [f"{source} may have nothing left of those writes"]
-    elif last.source in view.nodes and not is_well and last.cause != WAY_BACK:
+    elif last.source in view.nodes and not is_well and last.cause != FAILBACK:
         more = [f"once {source} works again, it retains those that reached its disk"]
     is_new = now_ms < last.at_ms + losses.LOSS_ALERT_MS
     return GroupFinding(

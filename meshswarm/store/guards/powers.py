@@ -30,7 +30,7 @@ def powers_in(view: View, spec: ServiceSpec, new: Mapping[str, ServiceSpec]) -> 
 
     `new` has the specs that replace those of the view, by name.
     """
-    entered = (spec.task.anchor_service, spec.backup.service if spec.backup else None)
+    entered = (spec.task.main_service, spec.backup.service if spec.backup else None)
     return grants_for(spec.task).union(*(_powers_of(view, name, new) for name in entered))
 
 
@@ -53,7 +53,7 @@ def check_entering(view: View, task: Task, client: str, access: Access) -> None:
     """Raise `Denied` if a command in this task would have a power that the client lacks."""
     if needs_grants(client, access):
         spec = view.spec_of(task).task
-        powers = grants_for(spec) | _powers_of(view, spec.anchor_service, {})
+        powers = grants_for(spec) | _powers_of(view, spec.main_service, {})
         check_powers(view, task.service_name, powers, client, access)
 
 

@@ -11,7 +11,7 @@ from meshswarm.ids import TaskId
 from meshswarm.model import addresses
 from meshswarm.model.network import Network
 from meshswarm.model.task import Task
-from meshswarm.store.lookups.standby import follower_addresses
+from meshswarm.store.lookups.standby import standby_addresses
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.transaction import Transaction
@@ -57,7 +57,7 @@ class Addressing:
     def __init__(self, view: View) -> None:
         self._view = view
         self._given: dict[str, dict[str, TaskId]] = {}
-        self._of_followers = dict.fromkeys(follower_addresses(view), TaskId(""))
+        self._of_standbys = dict.fromkeys(standby_addresses(view), TaskId(""))
 
     def addressed(self, task: Task) -> Task:
         """Return the task with an address in each of its networks that spans hosts.
@@ -80,7 +80,7 @@ class Addressing:
         held = cast(MutableMapping[str, TaskId], self._view.addresses.get(network.name, {}))
         if len(given) + len(held) >= addresses.MAX_ADDRESSED_TASKS:
             return None
-        taken = ChainMap(given, held, self._of_followers)
+        taken = ChainMap(given, held, self._of_standbys)
         address = addresses.free_address(network.subnet, addresses.TASKS, task.id, taken)
         if address is not None:
             given[address] = task.id

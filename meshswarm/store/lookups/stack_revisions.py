@@ -211,7 +211,7 @@ def has_snapshot(view: View, stack: str, number: int) -> bool:
     return any((kept.stack, kept.stack_revision) == (stack, number) for kept in snapshots)
 
 
-def way_back_for_data(view: View, failed: StackRevision) -> str:
+def how_to_restore_data(view: View, failed: StackRevision) -> str:
     """Return how the data gets back to the moment before a revision that was rolled back."""
     if has_snapshot(view, failed.spec.name, failed.fallback):
         command = f"meshswarm rollback -p {failed.spec.name} --with-data"

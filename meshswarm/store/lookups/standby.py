@@ -156,10 +156,12 @@ def drain_by_ms(view: View, node: Node, service: str) -> int:
     return node.drain_by_ms
 
 
-def way_back_of(view: View, row: VolumeGroup) -> Switch | None:
+def failback_of(view: View, row: VolumeGroup) -> Switch | None:
     """Return the takeover that can be undone now: the tasks have not worked since, and the lost
     primary is back with its data."""
-    lost = next((one for one in row.history if one.epoch == row.way_back and one.is_measured), None)
+    lost = next(
+        (one for one in row.history if one.epoch == row.failback_epoch and one.is_measured), None
+    )
     return lost if lost and row.takeover is None and can_start_groups(view, lost.source) else None
 
 
@@ -170,7 +172,7 @@ def spare_epochs(row: VolumeGroup, node_id: NodeId) -> tuple[int, ...]:
     present data must also be in place, and have a synchronous copy or have worked for a while.
     """
     is_in_place = row.is_ready and not (row.takeover or row.is_gone or row.is_ended)
-    is_proven = row.stream.sync is not None or not row.way_back
+    is_proven = row.stream.sync is not None or not row.failback_epoch
     if not (row.policy.streams and is_in_place and is_proven) or row.stream.remarks:
         return ()
     moves = takewhile(
@@ -216,7 +218,7 @@ def peers_of(view: View, row: VolumeGroup) -> tuple[GroupPeer, ...]:
     return tuple(filter(None, found))
 
 
-def follower_addresses(view: View) -> list[str]:
+def standby_addresses(view: View) -> list[str]:
     """Return the addresses that the standbys of streamed groups have in networks of tasks."""
     return [one for row in view.volume_sets.values() for one in row.stream.addresses.values()]
 

@@ -117,9 +117,9 @@ def _families(view: View) -> Families:
 def _main_of(view: View, service: Service) -> Service | None:
     """Return the service whose namespaces this one shares, or else this one; None if it is gone."""
     seen, found = set[ServiceId](), service
-    while (name := found.spec.task.anchor_service) is not None:
+    while (name := found.spec.task.main_service) is not None:
         seen.add(found.id)
-        if (anchor := view.service_named(name)) is None or anchor.id in seen:
+        if (main := view.service_named(name)) is None or main.id in seen:
             return None
-        found = anchor
+        found = main
     return None if found.spec.mode.is_job else found

@@ -66,7 +66,7 @@ def tasks_using(view: View, node_id: NodeId, names: Collection[str]) -> list[Tas
 
 def tasks_to_stop(view: View, row: VolumeTransfer) -> list[Task]:
     """Return the users of the volumes with their sidecars; in a move, also main containers."""
-    return tasks_beside(view, row.source, row.names, with_anchors=row.kind is TransferKind.MOVE)
+    return tasks_beside(view, row.source, row.names, with_mains=row.kind is TransferKind.MOVE)
 
 
 def may_keep_running(view: View, node_id: NodeId, paths: Mapping[str, Sequence[str]]) -> bool:
@@ -85,14 +85,14 @@ def may_keep_running(view: View, node_id: NodeId, paths: Mapping[str, Sequence[s
 
 
 def tasks_beside(
-    view: View, node_id: NodeId, names: Collection[str], *, with_anchors: bool
+    view: View, node_id: NodeId, names: Collection[str], *, with_mains: bool
 ) -> list[Task]:
     """Return the node's users of these volumes with their sidecars, unless they have ended."""
     here = [task for task in view.tasks_on(node_id) if not task.status.state.is_terminal]
     found = {task.id for task in tasks_using(view, node_id, names)}
     pairs = [(task.id, task.network_task) for task in here if task.network_task is not None]
-    if with_anchors:
-        pairs += [(anchor, follower) for follower, anchor in pairs]
+    if with_mains:
+        pairs += [(main, sidecar) for sidecar, main in pairs]
     while more := {one for one, other in pairs if other in found} - found:
         found |= more
     return [task for task in here if task.id in found]

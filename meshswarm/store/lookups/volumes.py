@@ -137,7 +137,7 @@ def retains_unnamed(view: View, held: HeldVolumes) -> bool:
 
 def _follows(spec: ServiceSpec, other: ServiceSpec) -> bool:
     near = (one for one in spec.task.placement.affinities if one.is_required and not one.is_apart)
-    return other.name in (spec.task.anchor_service, *(one.service for one in near))
+    return other.name in (spec.task.main_service, *(one.service for one in near))
 
 
 def refuse_slot(view: View, name: str) -> None:

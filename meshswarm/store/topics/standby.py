@@ -101,12 +101,13 @@ class SetStandbys:
     node_ids: tuple[NodeId, ...]
 
 
+@stored_as(candidate="heir")
 @frozen(kw_only=True)
 class GuideStream:
     """Name a streamed group's failover candidate, and give its standbys addresses in a network."""
 
     id: str
-    heir: NodeId | None
+    candidate: NodeId | None
     network: str
     ends_hold: bool = False
     """Whether new connections have waited long enough for a move."""
@@ -163,8 +164,9 @@ class SwitchPrimary:
     """Whether the group notes from now on which kept snapshots its primary lacks."""
 
 
+@stored_as("CloseWayBack")
 @frozen(kw_only=True)
-class CloseWayBack:
+class CloseFailback:
     """Record that the volume group's tasks have worked since its primary was lost."""
 
     id: str
@@ -309,5 +311,5 @@ VolumeGroupCommand = (
     | NoteStopped
     | CancelTakeover
     | SwitchPrimary
-    | CloseWayBack
+    | CloseFailback
 )

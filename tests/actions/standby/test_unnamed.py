@@ -284,8 +284,8 @@ def test_the_former_primary_retains_unnamed_volumes(is_planned):
 
 
 def test_the_former_primary_retains_those_of_a_service_that_follows_the_volume_group():
-    follower = f"{MARIA}, x-meshswarm: {{placement: {{affinity: [web]}}}}"
-    shop = Images().up("", web=keyed(WEB, "true"), db=follower)
+    sidecar = f"{MARIA}, x-meshswarm: {{placement: {{affinity: [web]}}}}"
+    shop = Images().up("", web=keyed(WEB, "true"), db=sidecar)
     shop.kill(A)
     shop.wait(600_000)
     assert "a" != shop.running()["shop_db.1"]

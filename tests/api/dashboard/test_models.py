@@ -127,7 +127,7 @@ def test_replicas_without_capacity_offer_the_number_that_fits():
     assert ("short", "No node fits", "5 nodes lack memory", command) == row(home)
 
 
-def test_a_failed_rollout_offers_the_way_back_and_a_paused_one_goes_on():
+def test_a_failed_rollout_offers_the_rollback_and_a_paused_one_goes_on():
     home, web = with_web()
     paused = {"phase": RolloutPhase.PAUSED, "message": "1 task failed"}
     home.roll(web, "web:2", 60, reason=RolloutReason.TASKS_FAILED, **paused)

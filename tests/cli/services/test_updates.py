@@ -383,7 +383,7 @@ def test_a_wait_for_what_somebody_else_has_replaced_ends() -> None:
     assert isinstance(ended, Conflict)
 
 
-def test_a_wait_for_a_way_back_goes_on_until_that_is_over() -> None:
+def test_a_wait_for_a_rollback_goes_on_until_that_is_over() -> None:
     view = shop(failure_action=FailureAction.ROLLBACK)
     spec = evolve(view.find_service(WEB).spec, task=_other(view, "crash"))
     goal = Goal(whole=frozenset({WEB}), specs={WEB: spec.task})

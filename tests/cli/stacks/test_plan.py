@@ -178,7 +178,7 @@ def test_a_further_replica_that_no_node_takes_says_why(project, capsys):
     ("replicas", "fate"),
     [(1, "would be preempted by a higher priority, and start on n"), (3, "and then stay down")],
 )
-def test_a_task_that_would_make_way_is_named(project, capsys, replicas, fate):
+def test_a_task_that_would_be_preempted_is_named(project, capsys, replicas, fate):
     project.deploy(ONE_PER_NODE % ("web", replicas, 0))
     pin = f"constraints: [node.hostname == {places(project.client.view)['shop_web.1'][1]}]"
     text = (ONE_PER_NODE % ("vip", 1, 5)).replace("max_replicas_per_node: 1", pin)

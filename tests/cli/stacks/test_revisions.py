@@ -249,7 +249,7 @@ def test_the_name_of_a_service_leads_to_both_rollbacks(shop):
     assert "rollback shop_web, or for its whole stack: meshswarm rollback -p shop\n" in shop.err
 
 
-def test_a_deploy_that_times_out_names_the_way_back(shop, monkeypatch):
+def test_a_deploy_that_times_out_names_the_rollback(shop, monkeypatch):
     shop.released(1)
     shop.client.on_change = lambda view: view
     expire_by_turns(monkeypatch, 0.2)

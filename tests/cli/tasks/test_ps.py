@@ -85,7 +85,7 @@ def test_a_lost_task_ended_with_its_node_also_when_that_is_back(
     assert "1 ended unexpectedly, last: node down" in "".join(row)
 
 
-def test_a_task_that_made_way_is_counted_and_one_that_was_stopped_is_not(
+def test_a_task_that_was_preempted_is_counted_and_one_that_was_stopped_is_not(
     client: FakeClient, capsys: Capture
 ) -> None:
     view = with_task(client.view, "shop_api", 1, "n1", TaskState.FAILED, **EXIT)

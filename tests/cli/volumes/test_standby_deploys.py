@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.checks import standby as checks
-from meshswarm.actions.stacks.revisions import add_way_back
+from meshswarm.actions.stacks.revisions import add_rollback_hint
 from meshswarm.actions.standby import snapshots
 from meshswarm.errors import Denied, MeshswarmError
 from meshswarm.model.access import Access, AccessRole
@@ -348,5 +348,5 @@ def test_a_failed_release_names_the_rollback_with_data_if_it_has_a_snapshot(guar
     guarded.settle(20)
     assert 0 == guarded.deploy(f"deploy {flag}", db=NEW_DB)
     error, client = MeshswarmError("it failed"), Mock(read=AsyncMock(return_value=guarded.view))
-    asyncio.run(add_way_back(client, error, "t", 2))
+    asyncio.run(add_rollback_hint(client, error, "t", 2))
     assert (not flag) == ("rollback -p t; with --with-data, the data returns too" in error.hint)

@@ -75,8 +75,8 @@ async def test_a_leader_whose_disk_hangs_is_replaced_and_comes_back(
         assert "Leader" != leader.role
         assert "its disk does not answer" == _unfit_because(leader)
         assert "the disk has been at one write" in caplog.text
-        heir = next(other for other in others if "Leader" == other.role)
-        await _propose(heir, "meanwhile")
+        successor = next(other for other in others if "Leader" == other.role)
+        await _propose(successor, "meanwhile")
         disk.heal()
         await until(lambda: _unfit_because(leader) is None and leader.follows)
         assert await _holds(leader, "before", "by the others' acknowledgements", "meanwhile")
@@ -105,8 +105,8 @@ async def test_a_leader_whose_disk_is_full_steps_down_and_comes_back(tmp_path: P
         await until(lambda: any("Leader" == other.role for other in others))
         assert "Leader" != leader.role
         assert "its disk is full" == _unfit_because(leader)
-        heir = next(other for other in others if "Leader" == other.role)
-        await _propose(heir, "meanwhile")
+        successor = next(other for other in others if "Leader" == other.role)
+        await _propose(successor, "meanwhile")
         disk.heal()
         await until(lambda: _unfit_because(leader) is None and leader.follows)
         assert await _holds(leader, "before", "did not fit here", "meanwhile")

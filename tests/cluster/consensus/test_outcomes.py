@@ -89,13 +89,13 @@ async def test_a_request_repeated_on_the_new_leader_is_carried_out_once(
         request = Request(client=ClientId("c"), sequence=1)
         first = await _submit(leader, idle_service("once"), request)
         await leader.stop()
-        heir = await cluster.leads(not_=leader)
-        again = await _submit(heir, idle_service("once"), request)
+        successor = await cluster.leads(not_=leader)
+        again = await _submit(successor, idle_service("once"), request)
         assert isinstance(first, Outcome)
         assert isinstance(again, Outcome)
         assert codec.encode(first) == codec.encode(again)
-        assert heir.manager_node is not None
-        view = await heir.read()
+        assert successor.manager_node is not None
+        view = await successor.read()
         assert [1] == [service.revision for service in view.sorted_services()]
 
 

@@ -242,10 +242,10 @@ async def test_the_next_leader_brings_a_snapshot_of_its_own(tmp_path: Path, line
         await until(lambda: line.offers > 0)
         assert leader.manager_node is not None
         await leader.manager_node.leave_leadership(2.0)
-        heir = await cluster.leads(not_=leader)
+        successor = await cluster.leads(not_=leader)
         line.is_open.set()
-        await write(heir, 5, random.Random(4))
-        await until(lambda: applied(sleeper) == applied(heir) == applied(leader))
+        await write(successor, 5, random.Random(4))
+        await until(lambda: applied(sleeper) == applied(successor) == applied(leader))
         await until(lambda: have_equal_states(cluster))
 
 

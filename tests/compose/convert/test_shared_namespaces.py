@@ -123,7 +123,7 @@ def test_processes_and_memory_are_shared_in_the_same_way(mode: str) -> None:
     assert ("p_vpn", None, None) == (b.task.ipc_service, b.task.pid_service, b.task.network_service)
     assert (Dependency(service="p_vpn", restarts=True),) == a.depends_on == b.depends_on
     assert ["p_default"] == [use.name for use in a.task.networks], "it has a network of its own"
-    assert "p_vpn" == a.task.anchor_service == b.task.anchor_service
+    assert "p_vpn" == a.task.main_service == b.task.main_service
 
 
 def test_a_service_may_share_everything_with_one_other() -> None:

@@ -205,14 +205,14 @@ class BudgetsHold(RuleBasedStateMachine):
         ours -= works | {slot for slot in ours if _has_trouble(slots.get(slot, []))}
         most = max(kind.taken_by_rollouts, kind.taken_by_moves)
         if kind.max_unavailable is None and kind.priority == 0:
-            ours -= {slot for slot in ours if _made_way(slots[slot])}
+            ours -= {slot for slot in ours if _was_preempted(slots[slot])}
         regardless = {slot for slot, task in taken.items() if self._is_overdue(task)}
         ours -= regardless
         assert len(ours) <= most, f"{service.spec.name} lacks {sorted(ours)}, {most} may be missing"
         moved = {
             slot
             for slot, task in taken.items()
-            if _made_way([task]) or _newest(slots[slot]).revision == task.revision
+            if _was_preempted([task]) or _newest(slots[slot]).revision == task.revision
         }
         if moved - regardless and kind.max_unavailable is not None:
             missing = service.spec.replicas - len(works) - len(regardless)
@@ -261,7 +261,7 @@ def _was_taken(earlier: Task | None, task: Task) -> bool:
     return task.desired is DesiredState.SHUTDOWN and earlier is not None and _works(earlier)
 
 
-def _made_way(tasks: list[Task]) -> bool:
+def _was_preempted(tasks: list[Task]) -> bool:
     """Whether the slot's last that ran did so for what matters more."""
     return any(task.ending is Reason.PREEMPTED for task in tasks)
 

@@ -203,11 +203,11 @@ def test_a_fetch_that_outlasts_the_progress_deadline_pauses_the_rollout_for_good
     assert web.live() == [web.old]
 
 
-def test_the_preference_gives_way_to_a_follower():
-    """The follower stays with the old task, so the new one would get traffic without it."""
+def test_the_preference_gives_way_to_a_sidecar():
+    """The sidecar stays with the old task, so the new one would get traffic without it."""
     web = Web(update=PREFERRING)
-    follower = task_spec(runtime=RuntimeKind.DOCKER, image="side:1", network_service="web")
-    side = ServiceSpec(name="side", task=follower, depends_on=(Dependency(service="web"),))
+    sidecar = task_spec(runtime=RuntimeKind.DOCKER, image="side:1", network_service="web")
+    side = ServiceSpec(name="side", task=sidecar, depends_on=(Dependency(service="web"),))
     web.world.propose(PutService(spec=side))
     web.world.settle()
     web.release()

@@ -15,7 +15,7 @@ from tests.support.standby_world import A, B, StandbyWorld, stateful
 
 PLAIN = service_spec("db")
 CONTAINER = service_spec("db", runtime=RuntimeKind.DOCKER, image="db", priority=1)
-"""Its priority lets a pass visit it before its follower, so that one pass settles both."""
+"""Its priority lets a pass visit it before its sidecar, so that one pass settles both."""
 WITH_VOLUME = stateful("db", "data", standby=None)
 WITH_STANDBY = stateful("db", "data")
 EXPORTER = service_spec(
@@ -106,7 +106,7 @@ def test_the_release_goes_on_once_there_is_capacity():
     assert ["a: 2"] == _serving(world)
 
 
-def test_a_broken_slot_gets_a_new_version_for_which_others_make_way():
+def test_a_broken_slot_gets_a_new_version_for_which_others_are_preempted():
     world, spec = StandbyWorld(A), evolve(PLAIN, priority=1)
     world.deploy(reserving(spec, 2), reserving(service_spec("other"), 6))
     _report(world, TaskState.RUNNING, health=Health.NOT_READY)
@@ -114,7 +114,7 @@ def test_a_broken_slot_gets_a_new_version_for_which_others_make_way():
     assert ["a: 2"] == _serving(world)
 
 
-def test_a_crashed_task_still_goes_where_the_new_version_of_its_follower_fits():
+def test_a_crashed_task_still_goes_where_the_new_version_of_its_sidecar_fits():
     world, pause = StandbyWorld(A, B), UpdateNode(node_id=B.id, availability=Availability.PAUSE)
     world.do(pause)
     other = service_spec("other", priority=1)

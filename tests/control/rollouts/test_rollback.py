@@ -1,4 +1,4 @@
-"""Old beside new, and the way back: what works is left alone, and what is restored is exact."""
+"""Old beside new, and the rollback: what works is left alone, and what is restored is exact."""
 
 from collections import Counter
 
@@ -108,7 +108,7 @@ def test_a_service_goes_back_to_any_kept_revision_by_hand() -> None:
     assert (shop.web.spec.task.command, shop.running()) == (("b",), [2, 2])
 
 
-def test_a_way_back_that_fails_waits_for_a_user() -> None:
+def test_a_rollback_that_fails_waits_for_a_user() -> None:
     shop = Shop(failure_action=BACK)
     shop.begins()
     shop.bad |= {"a", "b"}

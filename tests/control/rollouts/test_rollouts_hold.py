@@ -1,4 +1,4 @@
-"""Whatever happens during rollouts: enough runs, not too much, and the way back is exact."""
+"""Whatever happens during rollouts: enough runs, not too much, and the rollback is exact."""
 
 from collections import Counter
 
@@ -43,7 +43,7 @@ POLICIES = {
     "steps": UpdatePolicy(step=True, healthy_deadline_s=15.0, min_healthy_s=1.0),
     "agent": UpdatePolicy(failure_action=FailureAction.ROLLBACK),
 }
-"""By the name of the service that has it, for updates and for the way back."""
+"""By the name of the service that has it, for updates and for the rollback."""
 
 places = st.integers(0, 20)
 
@@ -181,7 +181,7 @@ class RolloutsHold(RuleBasedStateMachine):
         self.world.control()
         for service in self.world.view.services.values():
             self._check_revisions(service)
-            self._check_way_back(service, rollouts.get(service.id))
+            self._check_rollback(service, rollouts.get(service.id))
             self._check_taken(service, before)
             self._check_surge(service)
 
@@ -192,7 +192,7 @@ class RolloutsHold(RuleBasedStateMachine):
             assert known == revision.task
         assert self.specs[service.id, service.revision] == service.spec.task
 
-    def _check_way_back(self, service: Service, before: Rollout | None) -> None:
+    def _check_rollback(self, service: Service, before: Rollout | None) -> None:
         """What controllers give up goes back to what was whole last, exactly."""
         whole = self.whole.setdefault(service.id, service.revision)
         after = self.world.view.rollouts.get(service.id)

@@ -114,7 +114,7 @@ def test_what_is_thought_away_counts_nowhere() -> None:
         assert {"a": count} == skew.tasks
 
 
-def test_nothing_makes_way_where_the_limit_would_keep_the_task_out() -> None:
+def test_nothing_is_preempted_where_the_limit_would_keep_the_task_out() -> None:
     web = service("web", replicas=3, priority=5, reservations=CPU, placement=even())
     low = service("low", replicas=2, reservations=CPU)
     a, b = node("a", cpus=3, labels={"zone": "a"}), node("b", cpus=1, labels={"zone": "b"})

@@ -1,4 +1,4 @@
-"""Tasks make way for such as matter more: no more than it takes, and within the budgets."""
+"""Tasks are preempted for such as matter more: no more than it takes, and within the budgets."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -44,27 +44,27 @@ def pass_on(nodes: Iterable[Node], services: Iterable[Service], tasks: Iterable[
     return decided(view(nodes, services, tasks))
 
 
-def test_nobody_makes_way_where_there_is_capacity() -> None:
+def test_nobody_is_preempted_where_there_is_capacity() -> None:
     small = low(replicas=2)
     decision = pass_on([N1, N2], [small, high()], on(N1, small, 1, 2))
     assert stopped(decision) == []
     assert [c.node_id for c in of_kind(decision, CreateTask)] == [N2.id]
 
 
-def test_as_many_make_way_as_it_takes_and_on_one_node() -> None:
+def test_as_many_are_preempted_as_it_takes_and_on_one_node() -> None:
     small = low(replicas=4)
     tasks = [*on(N1, small, 1, 2), *on(N2, small, 3, 4)]
     assert len(stopped(pass_on([N1, N2], [small, high()], tasks))) == 1
     assert stopped(pass_on([N1, N2], [small, high(reservations=TWO)], tasks)) == ["low-1", "low-2"]
 
 
-def test_the_least_important_make_way_first() -> None:
+def test_the_least_important_are_preempted_first() -> None:
     least, less = low("least", replicas=1, priority=-5), low("less", replicas=3)
     tasks = [*on(N1, less, 1, 2), *on(N2, less, 3), *on(N2, least, 1)]
     assert stopped(pass_on([N1, N2], [least, less, high()], tasks)) == ["least-1"]
 
 
-def test_equals_and_betters_do_not_make_way() -> None:
+def test_equals_and_betters_are_not_preempted() -> None:
     equal = low(replicas=2, priority=10)
     decision = pass_on([N1], [equal, high()], on(N1, equal, 1, 2))
     assert stopped(decision) == []
@@ -72,7 +72,7 @@ def test_equals_and_betters_do_not_make_way() -> None:
     assert created.message == "no suitable node: 1 of 1 has fewer than 1 CPUs unreserved"
 
 
-def test_a_budget_bounds_how_many_make_way() -> None:
+def test_a_budget_bounds_how_many_are_preempted() -> None:
     small = low(replicas=4, max_unavailable=1)
     tasks = [*on(N1, small, 1, 2), *on(N2, small, 3, 4)]
     assert len(stopped(pass_on([N1, N2], [small, high(replicas=3)], tasks))) == 1
@@ -99,7 +99,7 @@ def test_a_share_is_rounded_down_and_lets_at_least_one_go(
     assert most == most_missing(service_spec("web", max_unavailable_percent=percent), wanted)
 
 
-def test_a_share_bounds_how_many_make_way_too() -> None:
+def test_a_share_bounds_how_many_are_preempted_too() -> None:
     small = low(replicas=4, max_unavailable_percent=50)
     tasks = [*on(N1, small, 1, 2), *on(N2, small, 3, 4)]
     assert 2 == len(stopped(pass_on([N1, N2], [small, high(replicas=3)], tasks)))
@@ -107,7 +107,7 @@ def test_a_share_bounds_how_many_make_way_too() -> None:
     assert [] == stopped(pass_on([N1, N2], [never, high(replicas=3)], on(N1, never, 1, 2, 3, 4)))
 
 
-def test_what_made_way_of_a_global_service_is_missing_as_long_as_it_has_no_capacity() -> None:
+def test_what_was_preempted_of_a_global_service_is_missing_as_long_as_it_has_no_capacity() -> None:
     small = low(replicas=1, mode=Mode.GLOBAL, max_unavailable=1)
     gone = task(small, 0, N1, TaskState.SHUTDOWN, desired=DesiredState.SHUTDOWN)
     gone = evolve(gone, ending=Reason.PREEMPTED)
@@ -120,12 +120,12 @@ def test_what_made_way_of_a_global_service_is_missing_as_long_as_it_has_no_capac
     assert ["low-0-n2"] == stopped(pass_on(ones, [more, wide], tasks))
 
 
-def test_what_nothing_would_replace_does_not_make_way() -> None:
+def test_what_nothing_would_replace_is_not_preempted() -> None:
     once = low(replicas=2, restart=RestartPolicy(condition=RestartCondition.NONE))
     assert stopped(pass_on([N1], [once, high()], on(N1, once, 1, 2))) == []
 
 
-def test_nobody_makes_way_in_vain() -> None:
+def test_nobody_is_preempted_in_vain() -> None:
     small = low(replicas=2)
     large = high(reservations=Resources(nano_cpus=3_000_000_000))
     assert stopped(pass_on([N1], [small, large], on(N1, small, 1, 2))) == []
@@ -173,13 +173,13 @@ def test_in_the_end_the_important_run_and_the_others_wait() -> None:
     assert len(preempted) == 3, "each of the three took one task's place, and kept it"
 
 
-def test_why_says_who_made_way_and_what_each_node_lacks() -> None:
+def test_why_says_who_was_preempted_and_what_each_node_lacks() -> None:
     small = low(replicas=2)
-    made_way = evolve(
+    preempted = evolve(
         task(small, 2, N1, TaskState.SHUTDOWN, id="gone", desired=DesiredState.SHUTDOWN),
         ending=Reason.PREEMPTED,
     )
-    tasks = [*on(N1, small, 1), made_way, task(small, 2, created_at_ms=NOW_MS)]
+    tasks = [*on(N1, small, 1), preempted, task(small, 2, created_at_ms=NOW_MS)]
     before = view([N1], [small, high()], [*tasks, *on(N1, high(), 1)])
     [report] = why(before, small, NOW_MS).slots
     assert report.refusals == {"n1": ("has fewer than 1 CPUs unreserved because of high and low",)}

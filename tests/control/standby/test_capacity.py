@@ -105,12 +105,12 @@ def test_a_copy_without_capacity_stays_if_no_node_has_any_and_is_no_protection()
     assert [f"{WEAK}: the tasks with data fit on no standby, since {LACKS}"] == _found(world)
 
 
-def test_what_a_follower_reserves_counts():
+def test_what_a_sidecar_reserves_counts():
     world = _crowded(B, specs=[_exporter(HALF)], reservations=Resources())
     assert "c" == world.standbys()
 
 
-def test_tasks_that_would_make_way_do_not_count():
+def test_tasks_that_would_be_preempted_do_not_count():
     world = _crowded(B, reservations=HALF, priority=1)
     assert ("b", []) == (world.standbys(), _found(world))
     _lose_primary(world)
@@ -375,7 +375,7 @@ def test_a_more_important_task_leaves_the_target_alone_if_it_fits_elsewhere():
     assert {"db.1": "b", "app.1": "c"} == world.running()
 
 
-def test_a_volume_group_that_has_made_way_moves_to_its_standby():
+def test_a_volume_group_that_was_preempted_moves_to_its_standby():
     world = _crowded()
     world.deploy(_filler(A, priority=1))
     _hand_over(world, B)

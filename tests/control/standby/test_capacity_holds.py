@@ -63,10 +63,10 @@ class EagerWorld(StandbyWorld):
         takeover, stream, snapshot = row.takeover, row.stream, f"{row.revision}-7-0"
         whole = [one for one in row.standbys if one.state is not CopyState.COPYING]
         if takeover is None:
-            is_due = stream.sync != stream.heir and row.standby(stream.heir) in whole
+            is_due = stream.sync != stream.candidate and row.standby(stream.candidate) in whole
             if is_due and self.names_copies and tasks_using(self.view, row.primary, row.names):
                 yield ReportSync(
-                    id=row.id, node_id=row.primary, round=stream.round, sync=stream.heir
+                    id=row.id, node_id=row.primary, round=stream.round, sync=stream.candidate
                 )
         elif row.is_lost or takeover.snapshot:
             offer = {"takeover": takeover.number, "snapshot": snapshot, "age_ms": 0}
@@ -318,7 +318,7 @@ def test_a_crash_does_not_give_the_capacity_of_a_database_with_a_worker_to_a_wai
 
 
 @pytest.mark.parametrize("gibibytes", [2.5, 3], ids=["fits beside the others", "fits nowhere"])
-def test_a_replica_that_is_lost_with_the_primary_keeps_no_other_from_making_way(gibibytes):
+def test_a_replica_that_is_lost_with_the_primary_keeps_no_other_from_being_preempted(gibibytes):
     world = _two_nodes([_database("one", 4, priority=1)], [])
     world.deploy(_app(gibibytes, replicas=3, max_unavailable=1))
     assert ["a", "a", "b", "b"] == sorted(world.running().values())
@@ -359,7 +359,7 @@ def test_a_rollback_with_data_counts_on_the_capacity_that_the_rest_of_the_stack_
     assert depends == bool(lack_for_stack(world.view, [world.row], stack(6, 1), A.id))
 
 
-def test_a_rollback_with_data_counts_on_a_lesser_task_to_make_way_even_if_it_shrinks():
+def test_a_rollback_with_data_counts_on_a_lesser_task_to_be_preempted_even_if_it_shrinks():
     def stack(db, web):
         services = _database("s_db", db, stack="s", priority=1), _app(web, "s_web", stack="s")
         return StackSpec(name="s", services=services)
@@ -379,7 +379,7 @@ def _without_synchronous_copy():
     return world
 
 
-def test_a_stream_makes_way_only_once_it_can_move():
+def test_a_stream_is_preempted_only_once_it_can_move():
     world = _without_synchronous_copy()
     assert {"one.1": "a"} == world.running()
     world.names_copies = True
@@ -416,7 +416,7 @@ def test_a_stream_that_cannot_move_keeps_its_capacity_while_it_restarts(event):
         assert {"one.1": "a"} == world.running()
 
 
-def test_a_stream_without_a_working_standby_makes_way_for_a_more_important_one():
+def test_a_stream_without_a_working_standby_is_preempted_for_a_more_important_one():
     streams = StandbyPolicy(streams=True)
     important = _database("one", 5, standby=streams, priority=1)
     world = _two_nodes([important], [_database("two", 5, standby=streams)])
@@ -437,7 +437,7 @@ def test_a_primary_that_never_prepares_its_volume_group_counts_its_capacity_only
     assert {"one", "app", "x"} == {x.service_name for x in world.view.tasks_on(B.id) if x.is_live}
 
 
-def test_a_stream_whose_standby_is_drained_makes_way():
+def test_a_stream_whose_standby_is_drained_is_preempted():
     world = _without_synchronous_copy()
     world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN))
     world.wait(60_000)

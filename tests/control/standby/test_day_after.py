@@ -5,7 +5,7 @@ import re
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.standby.takeovers import _no_way_back
+from meshswarm.actions.standby.takeovers import _no_failback
 from meshswarm.api.dashboard.models.outage import way_buttons
 from meshswarm.cli.cluster import summary as status
 from meshswarm.control.standby.prospects import prospect_of
@@ -196,7 +196,7 @@ def test_the_first_hosts_data_is_offered_until_it_expires():
 
 def test_a_refused_failback_says_what_is_in_the_way():
     def refusal():
-        return _no_way_back(world.view, world.row).message
+        return _no_failback(world.view, world.row).message
 
     world = StandbyWorld.with_db()
     assert "no node was lost" in refusal()

@@ -56,12 +56,14 @@ class World(StandbyWorld):
     def _reports(self):
         found = []
         for row in self.view.volume_sets.values():
-            takeover, heir, last = row.takeover, row.stream.heir, f"{row.revision}-7-0"
+            takeover, candidate, last = row.takeover, row.stream.candidate, f"{row.revision}-7-0"
             if takeover is None:
                 is_served = any(x.startswith(row.stream.service) for x in self.running())
-                if heir not in (None, row.stream.sync) and row.is_ready and is_served:
+                if candidate not in (None, row.stream.sync) and row.is_ready and is_served:
                     facts = {"node_id": row.primary, "round": row.stream.round}
-                    found += [ReportSync(id=row.id, sync=heir, **facts)] * bool(row.standby(heir))
+                    found += [ReportSync(id=row.id, sync=candidate, **facts)] * bool(
+                        row.standby(candidate)
+                    )
             elif row.is_lost or takeover.snapshot:
                 offer = {"takeover": takeover.number, "snapshot": last, "age_ms": 0}
                 copies = (one for one in row.standbys if one.state is not CopyState.COPYING)
@@ -99,8 +101,8 @@ class World(StandbyWorld):
         (lost,) = set(before.values())
         self.kill(self.view.find_node(lost))
         self.wait(120_000)
-        (heir,) = set(self.running().values())
-        return heir != lost and before.keys() == self.running().keys()
+        (candidate,) = set(self.running().values())
+        return candidate != lost and before.keys() == self.running().keys()
 
 
 JOINS = {

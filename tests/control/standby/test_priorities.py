@@ -42,7 +42,7 @@ def _after(name):
 
 @STANDBYS
 @pytest.mark.parametrize("b_is", ["full", "drained", "lost"])
-def test_a_database_does_not_make_way_for_its_own_stack(standby, b_is):
+def test_a_database_is_not_preempted_for_its_own_stack(standby, b_is):
     world = _two_nodes([_database("s_db", 5, stack="s", standby=standby)], [_app(5, priority=10)])
     if b_is == "drained":
         world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN))
@@ -71,7 +71,7 @@ def test_a_database_that_is_lost_with_its_app_gets_the_capacity_first(standby):
     assert {"s_db.1", "app.1"} == _on_b_without_a(world)
 
 
-def test_others_make_way_for_a_database_as_they_would_for_its_app():
+def test_others_are_preempted_for_a_database_as_they_would_for_its_app():
     world = _two_nodes([_database("s_db", 4, stack="s"), _web(1)], [_app(7)])
     assert {"s_db.1", "s_web.1"} == _on_b_without_a(world)
 
@@ -83,7 +83,7 @@ def test_the_own_priorities_decide_between_two_databases_of_a_stack(first):
     assert {f"{first}.1", "s_web.1"} == _on_b_without_a(world)
 
 
-def test_a_database_without_a_standby_does_not_make_way_for_what_depends_on_it():
+def test_a_database_without_a_standby_is_not_preempted_for_what_depends_on_it():
     world = EagerWorld(A)
     world.deploy(_database("db", 5, standby=None), _app(0.5, "pool", depends_on=_after("db")))
     world.deploy(_app(5, priority=10, depends_on=_after("pool")))
@@ -91,7 +91,7 @@ def test_a_database_without_a_standby_does_not_make_way_for_what_depends_on_it()
 
 
 @pytest.mark.parametrize("own", [0, 10])
-def test_the_service_whose_network_a_database_shares_does_not_make_way_either(own):
+def test_the_service_whose_network_a_database_shares_is_not_preempted_either(own):
     database = _database("s_db", 1, stack="s", priority=own, depends_on=_after("s_vpn"))
     database = evolve(database, task=evolve(database.task, network_service="s_vpn"))
     world = _two_nodes([_app(4, "s_vpn", stack="s"), database], [_app(5, priority=10)])
@@ -99,7 +99,7 @@ def test_the_service_whose_network_a_database_shares_does_not_make_way_either(ow
     assert {"s_vpn.1": "a", "s_db.1": "a", "app.1": "b"} == world.running()
 
 
-def test_a_sidecar_without_which_a_database_finds_no_node_does_not_make_way():
+def test_a_sidecar_without_which_a_database_finds_no_node_is_not_preempted():
     exporter = _app(2, "s_exporter", stack="s", depends_on=_after("s_db"))
     exporter = evolve(exporter, task=evolve(exporter.task, network_service="s_db"))
     world = _two_nodes([_database("s_db", 3, stack="s"), exporter], [_app(7, priority=10)])
@@ -158,20 +158,20 @@ def test_the_same_template_for_a_volume_passes_no_priority_to_another_stack():
 
 @STANDBYS
 @pytest.mark.parametrize("of_web", [0, 10])
-def test_a_database_makes_way_for_one_of_its_stack_that_is_ranked_above_it(standby, of_web):
+def test_a_database_is_preempted_for_one_of_its_stack_that_is_ranked_above_it(standby, of_web):
     main = _database("s_main", 5, stack="s", standby=standby, priority=1)
     on_b = [_database("s_stats", 5, stack="s"), _web(1, priority=of_web)]
     assert {"s_main.1", "s_web.1"} == _on_b_without_a(_two_nodes([main], on_b))
 
 
-def test_postgres_does_not_make_way_for_an_app_whose_files_have_a_standby():
+def test_postgres_is_not_preempted_for_an_app_whose_files_have_a_standby():
     database = _database("s_db", 5, stack="s", standby=StandbyPolicy(streams=True))
     world = _two_nodes([database], [_app(5, priority=10)])
     world.deploy(_database("s_web", 5, stack="s", priority=10))
     assert {"s_db.1": "a", "app.1": "b"} == world.running()
 
 
-def test_a_rollback_with_data_judges_who_makes_way_by_the_priorities_that_it_brings_back():
+def test_a_rollback_with_data_judges_who_is_preempted_by_the_priorities_that_it_brings_back():
     def stack(db, web, priority):
         app = _web(web, priority=priority, constraints=_only_on(A), depends_on=_after("s_db"))
         return StackSpec(name="s", services=(_database("s_db", db, stack="s"), app))
@@ -188,7 +188,7 @@ def test_a_negative_priority_and_that_of_another_stack_stand(stack, priority):
     assert {"s_web.1"} == world.running().keys()
 
 
-def test_a_task_that_can_start_elsewhere_makes_way_before_a_database():
+def test_a_task_that_can_start_elsewhere_is_preempted_before_a_database():
     world = _two_nodes([_database("db", 5)], [_app(5)])
     world.deploy(_web(5))
     assert {"db.1": "a", "s_web.1": "b"} == world.running()

@@ -17,12 +17,12 @@ DB = stateful("db", "data")
 PLAIN = evolve(DB, standby=None)
 
 
-class _WithFollowers(StandbyWorld):
-    """A follower gets its task one pass after its anchor, with or without a volume group."""
+class _WithSidecars(StandbyWorld):
+    """A sidecar gets its task one pass after its main container, with or without a volume group."""
 
     def control(self) -> None:
         while self._pass() and self.wake_at_ms == self.now_ms:
-            continue  # the pass was cut short before it placed the anchor
+            continue  # the pass was cut short before it placed the main container
         super().control()
 
 
@@ -47,18 +47,18 @@ def test_a_new_service_starts_once_with_its_volume_group() -> None:
         stateful("other", "data", "own", standby=None),
         stateful("other", "own", standby=None, network_service="db"),
     ],
-    ids=["sharer", "follower"],
+    ids=["sharer", "sidecar"],
 )
 def test_services_that_run_together_have_one_volume_group(other: ServiceSpec) -> None:
-    world = _WithFollowers()
+    world = _WithSidecars()
     world.deploy(DB, other, stateful("apart", "apart", standby=None))
     assert {("data", "own"): ("db", "other")} == _groups(world)
     world.kill(world.view.nodes[world.row.primary])
     world.wait(15_000)
-    heir = world.view.nodes[world.row.standbys[0].node_id]
-    world.offer(heir)
+    candidate = world.view.nodes[world.row.standbys[0].node_id]
+    world.offer(candidate)
     world.wait(5_000)
-    assert [heir.name] * 2 == [world.running().get(slot) for slot in ("db.1", "other.1")]
+    assert [candidate.name] * 2 == [world.running().get(slot) for slot in ("db.1", "other.1")]
 
 
 def test_the_volumes_of_a_group_form_one_volume_group() -> None:

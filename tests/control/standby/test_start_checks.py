@@ -21,7 +21,7 @@ STREAMS = StandbyPolicy(streams=True)
 CAUSE = "cannot start db: there is no /etc/site.conf"
 
 
-def without_heir() -> StandbyWorld:
+def without_candidate() -> StandbyWorld:
     """Return a world in which no other node could start `db`. Only `b` has a copy."""
     world = StandbyWorld.with_db()
     world.check(C)
@@ -76,7 +76,7 @@ def test_the_synchronous_copy_goes_to_a_node_that_passes():
     world = StandbyWorld.with_db(STREAMS)
     name_sync(world, B)
     world.check(B)
-    assert ("bc", C.id) == (world.standbys(), world.row.stream.heir)
+    assert ("bc", C.id) == (world.standbys(), world.row.stream.candidate)
     name_sync(world, C)
     assert "c" == world.standbys()
 
@@ -111,19 +111,19 @@ def test_a_late_report_ends_a_move_that_has_begun():
     assert (f"b {CAUSE}", {"db.1": "a"}) == (world.row.failure, world.running())
 
 
-@pytest.mark.parametrize(("age_ms", "heir"), [(2_000, C), (100_000, B)])
-def test_a_takeover_prefers_a_copy_that_can_start_within_max_loss(age_ms, heir):
+@pytest.mark.parametrize(("age_ms", "candidate"), [(2_000, C), (100_000, B)])
+def test_a_takeover_prefers_a_copy_that_can_start_within_max_loss(age_ms, candidate):
     world = StandbyWorld.with_db(TWO_COPIES)
     world.check(B)
     world.kill(A)
     world.wait(15_000)
     world.offer(B, 8)
     world.offer(C, 7, age_ms)
-    assert heir.id == world.row.primary
+    assert candidate.id == world.row.primary
 
 
 def test_a_volume_group_that_was_saved_from_a_shutdown_moves_on_at_its_first_failure():
-    world = without_heir()
+    world = without_candidate()
     world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
     world.take_last_snapshot()
     world.offer(B)
@@ -139,7 +139,7 @@ def test_a_volume_group_that_was_saved_from_a_shutdown_moves_on_at_its_first_fai
 
 
 def test_the_last_copy_takes_over_from_a_primary_whose_data_is_gone():
-    world = without_heir()
+    world = without_candidate()
     world.do(primary_report(world.row, obstacle=f"{DATA_GONE} data"))
     world.make_unhealthy(A, ConditionKind.POOL)
     world.do(ReportFenced(id=world.row.id, node_id=A.id, takeover=world.row.takeovers))
@@ -148,7 +148,7 @@ def test_the_last_copy_takes_over_from_a_primary_whose_data_is_gone():
 
 
 def test_a_node_that_went_back_to_an_earlier_release_counts_again():
-    view, row = (world := without_heir()).view, world.row
+    view, row = (world := without_candidate()).view, world.row
     node = view.nodes[B.id]
     older = evolve(node, description=evolve(node.description, meshswarm_version="0.5.13"))
     assert f"b {CAUSE}" == why_cannot_start(view, row, B.id)

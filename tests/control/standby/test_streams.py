@@ -94,7 +94,11 @@ def test_a_late_report_and_one_during_a_takeover_change_nothing(world):
 
 def test_a_move_begins_once_its_target_is_synchronous_and_holds_connections_for_a_while(world):
     world.do(MoveVolumeGroup(id=world.row.id, node_id=C.id))
-    assert (None, C.id, B.id) == (world.row.takeover, world.row.stream.heir, world.row.stream.sync)
+    assert (None, C.id, B.id) == (
+        world.row.takeover,
+        world.row.stream.candidate,
+        world.row.stream.sync,
+    )
     world.do(naming(world, C))
     assert C.id == world.row.takeover.target
     assert world.row.stream.held_ms
@@ -194,7 +198,7 @@ def test_an_unhealthy_primary_keeps_its_data_unless_commits_would_wait_for_its_l
     world.wait(2_000)
     world.take_last_snapshot()
     world.offer(B)
-    assert (kept, C.id) == (world.standbys(), world.row.stream.heir)
+    assert (kept, C.id) == (world.standbys(), world.row.stream.candidate)
     world.do(naming(world, C))
     assert "c" == world.standbys()
 

@@ -232,7 +232,7 @@ def test_the_loss_outlasts_the_return_and_a_move():
     assert ["taken over", "moved"] == events[:2]
 
 
-def test_the_way_back_is_not_offered_for_a_crash_before_the_takeover():
+def test_failback_is_not_offered_for_a_crash_before_the_takeover():
     world = StandbyWorld.with_db()
     crash(world, 1)
     world.kill(A)
@@ -245,7 +245,7 @@ def test_the_way_back_is_not_offered_for_a_crash_before_the_takeover():
     assert "--back" in str(summary(world))
 
 
-def test_the_way_back_is_offered_if_the_service_cannot_start():
+def test_failback_is_offered_if_the_service_cannot_start():
     world = after_a_power_cut()
     come_back(world)
     assert "--back" not in str(summary(world))
@@ -259,7 +259,7 @@ def test_the_way_back_is_offered_if_the_service_cannot_start():
     assert "lost at most" not in str(summary(world))
 
 
-def test_the_way_back_names_the_writes_that_it_gives_up_before_and_after():
+def test_failback_names_the_writes_that_it_gives_up_before_and_after():
     world = after_a_power_cut()
     come_back(world)
     lost = world.row.last_switch
@@ -280,7 +280,7 @@ def test_the_way_back_names_the_writes_that_it_gives_up_before_and_after():
     assert [[(True, None)], [(False, None)], []] == told
 
 
-def test_there_is_no_way_back_once_the_service_has_worked():
+def test_there_is_no_failback_once_the_service_has_worked():
     world = after_a_power_cut()
     come_back(world)
     world.wait(130_000)
@@ -338,7 +338,7 @@ def test_a_volume_group_that_lacks_capacity_everywhere_does_not_fill_all_pools()
     assert "bc" == world.standbys()
 
 
-def test_the_way_back_ends_the_loss_also_where_the_volume_group_has_moved_back_before():
+def test_failback_ends_the_loss_also_where_the_volume_group_has_moved_back_before():
     world = after_a_power_cut()
     come_back(world)
     world.do(SetStandbys(id=world.row.id, node_ids=(A.id,)))

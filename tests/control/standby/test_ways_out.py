@@ -88,7 +88,7 @@ def test_no_capacity_is_kept_after_a_move_has_failed():
     assert "b" == world.running()["app.1"]
 
 
-def test_another_database_restarts_where_a_lesser_task_would_have_to_make_way():
+def test_another_database_restarts_where_a_lesser_task_would_have_to_be_preempted():
     world = _two_nodes(
         [_database("one", 4, priority=1)], [_database("two", 3), _app(4)], _SlowCopies
     )
@@ -105,7 +105,7 @@ def test_two_displaced_databases_keep_capacity_on_different_nodes():
     assert {"one.1", "two.1"} <= world.running().keys()
 
 
-def test_a_sidecar_that_makes_way_is_not_replaced_on_the_capacity_that_it_gives_up():
+def test_a_sidecar_that_is_preempted_is_not_replaced_on_the_capacity_that_it_gives_up():
     sidecar = _app(2, "sidecar", priority=-1, depends_on=_after("app"))
     sidecar = evolve(sidecar, task=evolve(sidecar.task, network_service="app"))
     world = EagerWorld(A)

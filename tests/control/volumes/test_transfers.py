@@ -142,7 +142,7 @@ def test_a_drained_node_can_be_emptied() -> None:
     assert ["n2"] == world.places()
 
 
-def test_an_anchor_moves_with_the_volume_of_its_follower() -> None:
+def test_a_main_container_moves_with_the_volume_of_its_sidecar() -> None:
     world = World(database("db", volume("other")), database("side", network_service="db"))
     names = plan_move(world.view, "data", N1.id, N2).names
     assert ("data", "other") == names

@@ -251,12 +251,12 @@ def test_what_has_completed_needs_nothing() -> None:
     )
 
 
-def test_each_node_is_judged_with_what_followers_reserve_and_without_the_slot_s_own_tasks():
+def test_each_node_is_judged_with_what_sidecars_reserve_and_without_the_slot_s_own_tasks():
     container = {"runtime": RuntimeKind.DOCKER, "image": "app"}
     vpn, after = service("vpn", **container), Dependency(service="vpn", condition=Condition.STARTED)
     needs = {"reservations": Resources(nano_cpus=3 * 10**9), "depends_on": (after,)}
     app = service("app", network_service="vpn", **needs, **container)
-    anchor = task(vpn, 1, DOWN)
-    rows = [anchor, evolve(task(app, 1, DOWN), network_task=anchor.id)]
+    main = task(vpn, 1, DOWN)
+    rows = [main, evolve(task(app, 1, DOWN), network_task=main.id)]
     (slot,) = why(view([node("n1", cpus=2), DOWN], [vpn, app], rows), vpn, NOW_MS).slots
     assert {"n1": ("has fewer than 3 CPUs unreserved",), "n3": ("is down",)} == slot.refusals

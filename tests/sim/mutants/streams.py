@@ -55,13 +55,13 @@ def stops_waiting_first(patch):
     _change_steps(patch, change)
 
 
-def waits_only_for_the_heir(patch):
-    """While the heir joins, the server no longer waits for the synchronous standby."""
+def waits_only_for_the_candidate(patch):
+    """While the candidate joins, the server no longer waits for the synchronous standby."""
 
     def change(step, row, waiting):
         if isinstance(step, Waiting):
             return evolve(step, names=step.names[:1])
-        return None if step == Name(None) and row.stream.heir != row.stream.sync else step
+        return None if step == Name(None) and row.stream.candidate != row.stream.sync else step
 
     _change_steps(patch, change)
 

@@ -74,19 +74,19 @@ def _check_service(before: View, after: View, service: Service) -> None:
         for task in tasks
         if slot not in work and _was_taken(before, task) and not _is_overdue(after, task)
     ]
-    made_way = [task for task in taken if task.ending is Reason.PREEMPTED]
+    preempted = [task for task in taken if task.ending is Reason.PREEMPTED]
     moved = [task for task in taken if task.revision == _newest(slots[task.slot]).revision]
     policies = service.spec.update, service.spec.rollback
     if all(one.order is UpdateOrder.START_FIRST for one in policies):
         early = [
             task.name
             for task in taken
-            if task not in made_way and not _is_younger(task, slots[task.slot])
+            if task not in preempted and not _is_younger(task, slots[task.slot])
         ]
         if early:
             raise Violation(f"{early} are stopped before their replacements work")
     budget = service.spec.max_unavailable
-    if budget is None or not (moved or made_way):
+    if budget is None or not (moved or preempted):
         return
     first = [one for one in policies if one.order is UpdateOrder.STOP_FIRST]
     rollout = before.rollouts.get(service.id)
@@ -94,7 +94,7 @@ def _check_service(before: View, after: View, service: Service) -> None:
     turns = max((one.parallelism or 1_000_000 for one in first), default=0)
     missing = service.spec.replicas - len(work)
     if missing > max(budget, turns if is_rolled_out else 0):
-        names = [task.name for task in (*moved, *made_way)]
+        names = [task.name for task in (*moved, *preempted)]
         raise Violation(
             f"{missing} slots of {service.spec.name} lack a task after {names} were stopped"
         )

@@ -91,8 +91,8 @@ class Agents:
             report = self._report(task, TaskState.REJECTED, Reason.MOUNT_FAILED, obstacle)
             slow_ms = SLOW_REJECTION_MS if task.attempt >= QUICK_REJECTIONS else 0
             return report if self._has_taken((task.id, "start"), slow_ms) else None
-        anchor = view.tasks.get(task.network_task) if task.network_task else None
-        if not task.is_ahead and anchor and anchor.status.state is not TaskState.RUNNING:
+        main = view.tasks.get(task.network_task) if task.network_task else None
+        if not task.is_ahead and main and main.status.state is not TaskState.RUNNING:
             return None
         goal = TaskState.RUNNING if task.desired is DesiredState.RUNNING else TaskState.READY
         return self._report(task, goal) if state < goal else None
@@ -166,7 +166,7 @@ class Agents:
         stream, off = row.stream, self._cluster.off_since
         complete = (one.node_id for one in row.standbys if one.state is not CopyState.COPYING)
         able = [one for one in complete if one not in off]
-        sync = next((one for one in (stream.heir, stream.sync, *able) if one in able), None)
+        sync = next((one for one in (stream.candidate, stream.sync, *able) if one in able), None)
         if sync != stream.sync:
             yield ReportSync(id=row.id, node_id=row.primary, round=stream.round, sync=sync)
 

@@ -19,7 +19,7 @@ from meshswarm.api.dashboard.models.services import (
     replicas_of,
     restart_question,
     resume_button,
-    way_back,
+    revert_button,
 )
 from meshswarm.api.dashboard.models.survey import Scene, events_of
 from meshswarm.api.dashboard.models.usage import (
@@ -259,7 +259,7 @@ def _buttons(view: View, state: ServiceState) -> list[Button]:
     if service.spec.mode is Mode.REPLICATED:
         found.append(_scale(service.spec))
     found.append(service_button("restart", "Restart", name, stack, restart_question(view, state)))
-    if back := way_back(view, service):
+    if back := revert_button(view, service):
         found.append(back)
     found.append(service_button("rm", "Remove", name, stack))
     distinct: dict[tuple[str, str], Button] = {}

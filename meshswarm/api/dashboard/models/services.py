@@ -251,7 +251,7 @@ def _remedy(
         return next((one for one in job_buttons(view, service) if one.verb == "job-run"), None)
     replica = next((one for one in replicas if one.tone is Tone.WARN), None)
     if replica is None or problem.code not in OF_REPLICAS:
-        back = way_back(view, service) if rollout and rollout.has_failed else None
+        back = revert_button(view, service) if rollout and rollout.has_failed else None
         return back or state.button
     is_unplaced = replica.reason is Reason.NO_SUITABLE_NODE
     if state.outage or replica.reason in (Reason.NODE_DOWN, Reason.RUNTIME_UNAVAILABLE):
@@ -259,7 +259,7 @@ def _remedy(
     if is_unplaced and forget_button(view, service, replica.slot.number):
         return None  # the data returns with its host, or with a standby
     is_new = rollout and replica.task and replica.task.revision == rollout.revision
-    if is_new and (back := way_back(view, service)):
+    if is_new and (back := revert_button(view, service)):
         return back
     if not is_unplaced:
         question = restart_question(view, state) if state.serving else ""
@@ -269,7 +269,7 @@ def _remedy(
     return scale_button(label, name, stack, state.serving) if can_scale else None
 
 
-def way_back(view: View, service: Service) -> Button | None:
+def revert_button(view: View, service: Service) -> Button | None:
     """Return the button to the last version that differs and has worked; None if there is none."""
     rollout = view.rollouts.get(service.id)
     if rollout is None or rollout.phase.goes_back:

@@ -232,7 +232,7 @@ EDITS: Mapping[str, Callable[[Any], Edit]] = {
         _word(FailureAction, "--failure-action"),
     ),
     "rollback_failure_action": _field(
-        partial(spec_edits.policy, "rollback"), "failure_action", spec_edits.action_of_way_back
+        partial(spec_edits.policy, "rollback"), "failure_action", spec_edits.action_of_rollback
     ),
     "step": _field(partial(spec_edits.policy, "update"), "step"),
     **_policy("update", ""),

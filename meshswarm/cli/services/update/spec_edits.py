@@ -276,7 +276,7 @@ def one_of[E: Enum](kind: type[E], word: str, option: str) -> E:
         raise typer.BadParameter(f"{word!r} is not one of {listed}", param_hint=option) from None
 
 
-def action_of_way_back(word: str) -> FailureAction:
+def action_of_rollback(word: str) -> FailureAction:
     """Return the action after too many failures of a rollback: pause or continue."""
     action = one_of(FailureAction, word, "--rollback-failure-action")
     if action is FailureAction.ROLLBACK:

@@ -153,11 +153,13 @@ def _why_retained(view: View, node_id: NodeId, retained: RetainedData) -> str:
     if (row := view.volume_sets.get(retained.group_id)) is not None:
         switches = [switch for switch in row.history if switch.epoch == retained.epoch]
     else:  # the group that has followed it has the record, in which epochs may repeat
-        heirs = (row for row in sorted_groups(view) if not row.volumes.isdisjoint(retained.volumes))
+        successors = (
+            row for row in sorted_groups(view) if not row.volumes.isdisjoint(retained.volumes)
+        )
         switches = [
             switch
-            for heir in heirs
-            for switch in heir.former_switches
+            for successor in successors
+            for switch in successor.former_switches
             if (switch.epoch, switch.source) == (retained.epoch, node_id)
             and switch.at_ms <= retained.at_ms + SKEW_MS
         ]

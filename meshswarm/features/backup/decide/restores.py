@@ -94,8 +94,8 @@ def groups_of(view: View, data: Sequence[Data]) -> list[list[Data]]:
         yield from volume_groups_with(view, one)
         for slot, spec in _users(view, [one]):
             yield from colocated[spec.name].names if spec.name in colocated else ()
-            if spec.task.anchor_service:
-                yield f"{spec.task.anchor_service}.{slot.rpartition('.')[2]}"
+            if spec.task.main_service:
+                yield f"{spec.task.main_service}.{slot.rpartition('.')[2]}"
 
     stranded = connected((one for one in data_in(view) if is_stranded(view, one)), links)
     present = [one for one in data if one.node_id and not is_lost(view, one.node_id)]

@@ -9,11 +9,11 @@ from meshswarm.control.nodes.drain import obstacle
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import granted
 from meshswarm.control.scheduling.fit import fits, misfit
-from meshswarm.control.scheduling.followers import with_followers
 from meshswarm.control.scheduling.loads import UNOCCUPIED, Load, Occupied, more_of, with_task
 from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.schedule import home_of_task
+from meshswarm.control.scheduling.sidecars import with_sidecars
 from meshswarm.control.scheduling.units import Unit, single
 from meshswarm.control.services.slots import Slot
 from meshswarm.features.pools.decide.kept_nodes import job_on
@@ -164,7 +164,7 @@ class FreeCapacity:
     def _is_placed_alone(self, task: Task) -> bool:
         """Return whether the scheduler chooses the task's node: it is neither global nor a
         sidecar."""
-        return task.slot > 0 and self._view.spec_of(task).task.anchor_service is None
+        return task.slot > 0 and self._view.spec_of(task).task.main_service is None
 
     def _has_successor(self, task: Task) -> bool:
         if not task.slot:
@@ -179,7 +179,7 @@ class FreeCapacity:
             alike.setdefault((task.service_name, task.revision), []).append(task)
         view = self._view
         groups = [
-            _Group(name, with_followers(view, name, view.spec_of(rows[0]).task), tuple(rows))
+            _Group(name, with_sidecars(view, name, view.spec_of(rows[0]).task), tuple(rows))
             for (name, _), rows in sorted(alike.items())
         ]
         return sorted(groups, key=_size, reverse=True)

@@ -19,8 +19,8 @@ from meshswarm.store.handlers.standby.volume_groups import (
 from meshswarm.store.lookups.standby import (
     addresses_in,
     find_volume_group,
-    follower_addresses,
     sorted_groups,
+    standby_addresses,
 )
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.standby import (
@@ -47,13 +47,13 @@ def guide(transaction: Transaction, command: GuideStream) -> Effects:
     addresses = addresses_in(view, row, command.network)
     for one in row.standbys:
         if network is not None and one.node_id not in addresses:
-            taken = {*view.addresses.get(network.name, ()), *follower_addresses(view)}
+            taken = {*view.addresses.get(network.name, ()), *standby_addresses(view)}
             taken.update(addresses.values())
             if address := free_address(network.subnet, TASKS, row.id + one.node_id, taken):
                 addresses[one.node_id] = address
     stream = evolve(
         row.stream,
-        heir=command.heir,
+        candidate=command.candidate,
         network=command.network,
         addresses=dict(sorted(addresses.items())),
         held_ms=0 if command.ends_hold else row.stream.held_ms,
@@ -120,7 +120,7 @@ def without_archive(view: View, row: VolumeGroup) -> VolumeGroup:
 def replace_data(transaction: Transaction, row: VolumeGroup) -> None:
     """Give up the copies and the line of a volume group whose data is about to be restored."""
     row = without_archive(transaction.view, revised(transaction.view, row))
-    put_group(transaction, evolve(row, base="", way_back=0))
+    put_group(transaction, evolve(row, base="", failback_epoch=0))
 
 
 def doubt_all(transaction: Transaction, _: DoubtStreams) -> Effects:

@@ -9,7 +9,7 @@ from typing import Any
 from attrs import evolve
 
 from meshswarm.errors import Conflict, NotFound
-from meshswarm.formats.text_codes import WAY_BACK
+from meshswarm.formats.text_codes import FAILBACK
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.standby import (
@@ -38,14 +38,14 @@ from meshswarm.store.handlers.standby.volume_groups import (
     with_standbys,
 )
 from meshswarm.store.handlers.volume_transfers import rebind
-from meshswarm.store.lookups.standby import copied_ms, find_volume_group, way_back_of
+from meshswarm.store.lookups.standby import copied_ms, failback_of, find_volume_group
 from meshswarm.store.lookups.volume_transfers import is_being_restored, name_of, tasks_using
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.standby import (
     AcceptLoss,
     BeginTakeover,
     CancelTakeover,
-    CloseWayBack,
+    CloseFailback,
     MoveVolumeGroup,
     NoteStopped,
     ReportFenced,
@@ -97,19 +97,19 @@ def go_back(transaction: Transaction, command: ReturnVolumeGroup) -> Effects:
     """Begin the return to the data that a lost primary has retained."""
     view = transaction.view
     row = find_volume_group(view, command.id)
-    lost = way_back_of(view, row)
+    lost = failback_of(view, row)
     if lost is None or lost.epoch != command.epoch or is_being_restored(view, row):
         raise Conflict(f"{row.title} cannot return to that data now", hint="meshswarm volume ls")
     retained = f"{RETAINED_PREFIX}{lost.epoch}"
     return _begin(
-        transaction, row, TakeoverKind.RESTORE, lost.source, snapshot=retained, cause=WAY_BACK
+        transaction, row, TakeoverKind.RESTORE, lost.source, snapshot=retained, cause=FAILBACK
     )
 
 
-def close_way_back(transaction: Transaction, command: CloseWayBack) -> Effects:
+def close_failback(transaction: Transaction, command: CloseFailback) -> Effects:
     """Stop offering the data that a lost primary has retained."""
     return put_group(
-        transaction, evolve(find_volume_group(transaction.view, command.id), way_back=0)
+        transaction, evolve(find_volume_group(transaction.view, command.id), failback_epoch=0)
     )
 
 
@@ -346,12 +346,12 @@ def _on_record(view: View, before: VolumeGroup, after: VolumeGroup) -> VolumeGro
     earlier = list(before.history)
     if len(earlier) >= MAX_HISTORY:
         earlier.remove(next((one for one in earlier if one.lost_ms == 0), earlier[0]))
-    ways_back = {TakeoverKind.LOST: before.epoch, TakeoverKind.PLANNED: before.way_back}
+    ways_back = {TakeoverKind.LOST: before.epoch, TakeoverKind.PLANNED: before.failback_epoch}
     return evolve(
         after,
         last_switch=last,
         earlier_switches=tuple(earlier),
-        way_back=ways_back.get(last.kind, 0),
+        failback_epoch=ways_back.get(last.kind, 0),
         dropped=tuple(one for one in after.dropped if one != after.primary),
     )
 

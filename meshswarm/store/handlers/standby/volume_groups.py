@@ -171,7 +171,7 @@ def _changed(view: View, row: VolumeGroup, changes: Mapping[str, Change]) -> Vol
         changes=dict(sorted({**row.changes, **changes}.items())),
         changed_at=view.index,
         base="",
-        way_back=0,
+        failback_epoch=0,
     )
 
 

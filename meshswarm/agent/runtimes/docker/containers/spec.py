@@ -250,7 +250,7 @@ def _add_networks(assignment: Assignment, config: dict[str, Any], api_version: s
     """
     spec = assignment.spec
     if spec.network_service is not None:
-        config["HostConfig"]["NetworkMode"] = _anchor_of(assignment.task, spec)
+        config["HostConfig"]["NetworkMode"] = _main_container_of(assignment.task, spec)
     elif spec.network_mode is not None:
         config["HostConfig"]["NetworkMode"] = spec.network_mode.value
     elif spec.networks:
@@ -269,13 +269,15 @@ def join_networks(assignment: Assignment, config: dict[str, Any], api_version: s
 def _shared_modes(task: Task, spec: TaskSpec) -> dict[str, str]:
     """Return how a sidecar shares processes and memory with its main container."""
     owners = {"PidMode": spec.pid_service, "IpcMode": spec.ipc_service}
-    return {mode: _anchor_of(task, spec) for mode, owner in owners.items() if owner is not None}
+    return {
+        mode: _main_container_of(task, spec) for mode, owner in owners.items() if owner is not None
+    }
 
 
-def _anchor_of(task: Task, spec: TaskSpec) -> str:
+def _main_container_of(task: Task, spec: TaskSpec) -> str:
     """Return the engine's value for sharing a namespace: `container:` and the name of the other
     container."""
-    return f"container:{spec.anchor_service}.{task.slot or task.node_id}.{task.network_task}"
+    return f"container:{spec.main_service}.{task.slot or task.node_id}.{task.network_task}"
 
 
 def endpoint_of(assignment: Assignment, use: NetworkUse) -> dict[str, Any]:

@@ -106,7 +106,7 @@ class LiveVolume:
     def _point(self) -> None:
         found, is_moving = self._engine.volume(self._name), self._marker.exists()
         if found is None or folders.in_group(found) != self._folder:
-            self._make_way(found)
+            self._remove_old_volume(found)
             self._engine.point(self._name, self._folder, json.loads(self._labels.read_text()))
             found = self._engine.volume(self._name)
             if found is None or folders.in_group(found) != self._folder:
@@ -122,7 +122,7 @@ class LiveVolume:
         if not (folders.is_plain(found) and self._marker.exists()):
             raise taken(self._name)
 
-    def _make_way(self, found: Json | None) -> None:
+    def _remove_old_volume(self, found: Json | None) -> None:
         self._check_way(found)
         if found is not None:
             self._engine.take_away(self._name)
@@ -139,7 +139,7 @@ class LiveVolume:
         if has_folder and keeps:
             await self._do(self._check_way, found)
             if found is not None and folders.is_plain(found):  # an interrupted copy takes space
-                await self._do(self._make_way, found)
+                await self._do(self._remove_old_volume, found)
             await require(f"the volume {self._name}", await self._do(folders.size_of, self._folder))
             await self._copy(self._folder, await self._do(self._make_plain))
         else:
@@ -149,7 +149,7 @@ class LiveVolume:
         await self._clear_scratch()
 
     def _make_plain(self) -> Path:
-        self._make_way(self._engine.volume(self._name))
+        self._remove_old_volume(self._engine.volume(self._name))
         self._marker.touch()
         system.sync(self._live)
         self._engine.make_volume(self._name, json.loads(self._labels.read_text()))

@@ -22,7 +22,7 @@ from meshswarm.model.task import Task, TaskStatus
 from meshswarm.store.view import View
 
 
-def followers_of(view: View, name: str) -> Sequence[Service]:
+def sidecars_of(view: View, name: str) -> Sequence[Service]:
     """Return the services whose tasks run beside those of the named service, directly or through
     each other."""
     if name not in view.dependents:
@@ -30,10 +30,10 @@ def followers_of(view: View, name: str) -> Sequence[Service]:
     found: dict[str, Service] = {}
     names = [name]
     while names:
-        anchor = names.pop()
-        for service_id in sorted(view.dependents.get(anchor, ())):
+        main = names.pop()
+        for service_id in sorted(view.dependents.get(main, ())):
             service = view.services[service_id]
-            follows = service.spec.task.anchor_service == anchor
+            follows = service.spec.task.main_service == main
             if follows and service.spec.name not in (name, *found):
                 found[service.spec.name] = service
                 names.append(service.spec.name)
@@ -48,22 +48,22 @@ def sidecar_tasks(view: View, name: str, slot: int) -> list[TaskId]:
     """
     return [
         task_id
-        for follower in followers_of(view, name)
-        for task_id in sorted(view.tasks_by_service.get(follower.id, ()))
+        for sidecar in sidecars_of(view, name)
+        for task_id in sorted(view.tasks_by_service.get(sidecar.id, ()))
         if view.tasks[task_id].slot == slot and not view.tasks[task_id].status.state.is_terminal
     ]
 
 
-def anchor_of(view: View, spec: TaskSpec, slot: int, node_id: NodeId | None) -> Task | None:
+def main_task_of(view: View, spec: TaskSpec, slot: int, node_id: NodeId | None) -> Task | None:
     """Return the task beside which the next sidecar with this spec runs; None if none has a node.
 
     `node_id` is the slot of a global service. During a move or a rollout a slot has two tasks: take
     the one that stays, then the healthy one.
     """
-    anchor = view.service_named(spec.anchor_service or "")
-    if anchor is None:
+    main = view.service_named(spec.main_service or "")
+    if main is None:
         return None
-    rows = (view.tasks[task_id] for task_id in view.tasks_by_service.get(anchor.id, ()))
+    rows = (view.tasks[task_id] for task_id in view.tasks_by_service.get(main.id, ()))
     found = [
         task
         for task in rows
@@ -86,23 +86,23 @@ def is_cut_off(view: View, task: Task) -> bool:
     """Return whether a sidecar has lost the namespaces that it shares, or is about to."""
     if task.network_task is None:
         return False
-    anchor = view.tasks.get(task.network_task)
-    return anchor is None or not anchor.is_live or _was_restarted_since(anchor.status, task.status)
+    main = view.tasks.get(task.network_task)
+    return main is None or not main.is_live or _was_restarted_since(main.status, task.status)
 
 
-def _was_restarted_since(anchor: TaskStatus, follower: TaskStatus) -> bool:
+def _was_restarted_since(main: TaskStatus, sidecar: TaskStatus) -> bool:
     """Return whether the main container was restarted in place after its sidecar had started.
 
     A restarted container has new namespaces. A container that was never restarted has a start time
     before `since_ms`. So a clock that was set back between the two starts does not look like a
     restart.
     """
-    if anchor.started_at_ms is None or follower.started_at_ms is None:
+    if main.started_at_ms is None or sidecar.started_at_ms is None:
         return False
-    return anchor.started_at_ms > max(anchor.since_ms, follower.started_at_ms)
+    return main.started_at_ms > max(main.since_ms, sidecar.started_at_ms)
 
 
-def with_followers(view: View, name: str, spec: TaskSpec, *, at_least: bool = False) -> TaskSpec:
+def with_sidecars(view: View, name: str, spec: TaskSpec, *, at_least: bool = False) -> TaskSpec:
     """Return the spec by which to place the service's task: with all that its sidecars need.
 
     The task's own devices come first. A global service is placed by its own spec; its sidecars run
@@ -110,16 +110,16 @@ def with_followers(view: View, name: str, spec: TaskSpec, *, at_least: bool = Fa
     version that it may fall back to. A sidecar that some slot never had does not count for a
     spec that has run before.
     """
-    followers = followers_of(view, name)
-    anchor = view.service_named(name)
-    if not followers or anchor is None or anchor.spec.mode.is_global:
+    sidecars = sidecars_of(view, name)
+    main = view.service_named(name)
+    if not sidecars or main is None or main.spec.mode.is_global:
         return spec
-    if at_least and any(view.spec_of(one).task == spec for one in _placed(view, anchor)):
-        slots = {task.slot for task in _placed(view, anchor)}
-        followers = tuple(x for x in followers if slots <= {t.slot for t in _placed(view, x)})
-    specs = [spec, *(one.spec.task for one in followers)]
-    sizes = [spec, *(fallback_spec(view, one) for one in followers)] if at_least else specs
-    together = {name, *(one.spec.name for one in followers)}
+    if at_least and any(view.spec_of(one).task == spec for one in _placed(view, main)):
+        slots = {task.slot for task in _placed(view, main)}
+        sidecars = tuple(x for x in sidecars if slots <= {t.slot for t in _placed(view, x)})
+    specs = [spec, *(one.spec.task for one in sidecars)]
+    sizes = [spec, *(fallback_spec(view, one) for one in sidecars)] if at_least else specs
+    together = {name, *(one.spec.name for one in sidecars)}
     return evolve(
         spec,
         constraints=tuple(dict.fromkeys(rule for one in specs for rule in one.constraints)),
@@ -154,25 +154,25 @@ def _joined_placement(specs: Sequence[TaskSpec], together: Collection[str]) -> P
     )
 
 
-def with_anchors(view: View, service: Service) -> Service:
+def with_main_services(view: View, service: Service) -> Service:
     """Return a global service with the constraints of the services beside whose tasks it runs.
 
     It has no slot on a node where they have no task.
     """
-    anchors = anchors_of(view, service)
-    if not anchors:
+    mains = main_services_of(view, service)
+    if not mains:
         return service
-    specs = (one.spec.task for one in (service, *anchors))
+    specs = (one.spec.task for one in (service, *mains))
     constraints = tuple(dict.fromkeys(rule for spec in specs for rule in spec.constraints))
     task = evolve(service.spec.task, constraints=constraints)
     return evolve(service, spec=evolve(service.spec, task=task))
 
 
-def anchors_of(view: View, service: Service) -> Sequence[Service]:
+def main_services_of(view: View, service: Service) -> Sequence[Service]:
     """Return the services that this one follows: directly first, then through each other."""
     found: dict[str, Service] = {}
-    anchor = view.service_named(service.spec.task.anchor_service or "")
-    while anchor is not None and anchor.spec.name not in (service.spec.name, *found):
-        found[anchor.spec.name] = anchor
-        anchor = view.service_named(anchor.spec.task.anchor_service or "")
+    main = view.service_named(service.spec.task.main_service or "")
+    while main is not None and main.spec.name not in (service.spec.name, *found):
+        found[main.spec.name] = main
+        main = view.service_named(main.spec.task.main_service or "")
     return tuple(found.values())

@@ -139,9 +139,9 @@ async def test_it_is_renewed_when_the_other_container_was_restarted_in_place(
     """As by `docker restart`: the task goes on, but its container has a new network."""
     async with Cluster(ground, tmp_path, *pair(ground)).running() as cluster:
         assert "first" == await cluster.answers("first")
-        anchor, before = cluster.live("vpn"), cluster.live("client")
-        assert anchor is not None
-        ground.client.containers.get(anchor.name).restart(timeout=0)
+        main, before = cluster.live("vpn"), cluster.live("client")
+        assert main is not None
+        ground.client.containers.get(main.name).restart(timeout=0)
         await ground.until(lambda: cluster.live("client") not in (None, before))
         assert "first" == await cluster.answers("first")
 
@@ -165,6 +165,6 @@ async def test_it_sees_the_processes_and_the_memory_of_the_other_one(
         cluster.do(PutService(spec=renewed))
         said = (await cluster.said("second", seen)).split()
         assert "1" == said[1]
-        anchor = cluster.live("vpn")
-        assert anchor is not None
-        assert not ground.client.containers.get(anchor.name).id.startswith(said[2])
+        main = cluster.live("vpn")
+        assert main is not None
+        assert not ground.client.containers.get(main.name).id.startswith(said[2])

@@ -26,17 +26,17 @@ SSD = Constraint(key="node.labels.disk", comparison=Comparison.EQUAL, value="ssd
 ONE_CPU = Resources(nano_cpus=1_000_000_000)
 
 
-def follower(name: str = "client", of: str = "vpn", **fields: Any) -> Service:
+def sidecar(name: str = "client", of: str = "vpn", **fields: Any) -> Service:
     """A service that waits for the other one to start, as the loader of Compose files has it."""
     waits = (Dependency(service=of, restarts=True),)
     return service(name, network_service=of, depends_on=waits, **fields)
 
 
-def beside(one: Task, anchor: Task) -> Task:
-    return evolve(one, network_task=anchor.id)
+def beside(one: Task, main: Task) -> Task:
+    return evolve(one, network_task=main.id)
 
 
-VPN, CLIENT = service("vpn"), follower()
+VPN, CLIENT = service("vpn"), sidecar()
 VPN_TASK = task(VPN, 1, N1)
 CLIENT_TASK = beside(task(CLIENT, 1, N1), VPN_TASK)
 
@@ -67,15 +67,15 @@ def _acted(after: View, one: Task, silent: dict[str, int]) -> Task:
 
 
 def places(after: View) -> dict[str, str]:
-    """The nodes of the live tasks, by service and slot; each follower must have a live anchor on
-    its node."""
+    """The nodes of the live tasks, by service and slot; each sidecar must have a live main
+    container on its node."""
     found = {}
     for one in after.tasks.values():
         if one.is_live and one.node_id is not None:
             found[f"{one.service_name}.{one.slot}"] = after.nodes[one.node_id].name
             if one.network_task is not None:
-                anchor = after.tasks[one.network_task]
-                assert (anchor.is_live, anchor.node_id) == (True, one.node_id)
+                main = after.tasks[one.network_task]
+                assert (main.is_live, main.node_id) == (True, one.node_id)
     return found
 
 
@@ -112,7 +112,7 @@ def test_it_runs_beside_the_other_task_also_for_its_processes_or_memory(of: str,
 
 
 def test_slots_pair_up() -> None:
-    vpn, client = service("vpn", replicas=3), follower(replicas=3)
+    vpn, client = service("vpn", replicas=3), sidecar(replicas=3)
     found = places(run(view([N1, N2, N3], [vpn, client])))
     assert len(found) == 6
     assert all(found[f"vpn.{slot}"] == found[f"client.{slot}"] for slot in (1, 2, 3))
@@ -120,19 +120,19 @@ def test_slots_pair_up() -> None:
 
 def test_slots_pair_up_after_the_first_service_was_scaled_down() -> None:
     """Else the slots of the fullest node go first."""
-    vpn, client = service("vpn", replicas=2), follower(replicas=2)
-    anchors = [task(vpn, 1, N1), task(vpn, 2, N1), task(vpn, 3, N2)]
-    rows = [beside(task(client, one.slot, N1), one) for one in anchors[:2]]
+    vpn, client = service("vpn", replicas=2), sidecar(replicas=2)
+    mains = [task(vpn, 1, N1), task(vpn, 2, N1), task(vpn, 3, N2)]
+    rows = [beside(task(client, one.slot, N1), one) for one in mains[:2]]
     assert {"vpn.1", "vpn.2", "client.1", "client.2"} == places(
-        run(view([N1, N2], [vpn, client], [*anchors, *rows]))
+        run(view([N1, N2], [vpn, client], [*mains, *rows]))
     ).keys()
-    found = places(run(view([N1, N2], [vpn, client], [anchors[0], anchors[2], rows[0]])))
+    found = places(run(view([N1, N2], [vpn, client], [mains[0], mains[2], rows[0]])))
     assert {"vpn.1", "vpn.2", "client.1", "client.2"} == found.keys()
 
 
 def test_each_waits_for_the_task_beside_it_alone() -> None:
     three_cpus = Resources(nano_cpus=3_000_000_000)
-    vpn, client = service("vpn", replicas=2, reservations=three_cpus), follower(replicas=2)
+    vpn, client = service("vpn", replicas=2, reservations=three_cpus), sidecar(replicas=2)
     after = run(view([N1], [vpn, client]))
     assert {"vpn.1": "n1", "client.1": "n1"} == places(after)
     [waits] = why(after, client, NOW_MS).slots
@@ -140,17 +140,17 @@ def test_each_waits_for_the_task_beside_it_alone() -> None:
 
 
 def test_those_of_a_global_service_pair_up_by_node() -> None:
-    vpn, client = service("vpn", mode=Mode.GLOBAL), follower(mode=Mode.GLOBAL)
+    vpn, client = service("vpn", mode=Mode.GLOBAL), sidecar(mode=Mode.GLOBAL)
     after = run(view([N1, N2], [vpn, client]))
     places(after)
     assert [N1.id, N2.id] == sorted(one.node_id or "" for one in after.tasks_of(client.id))
 
 
 def test_the_first_takes_a_node_that_suits_both() -> None:
-    vpn, client = service("vpn", reservations=ONE_CPU), follower(constraints=(SSD,))
+    vpn, client = service("vpn", reservations=ONE_CPU), sidecar(constraints=(SSD,))
     nodes = [N1, N2, labelled(N3, disk="ssd")]
     assert {"vpn.1": "n3", "client.1": "n3"} == places(run(view(nodes, [vpn, client])))
-    big = follower(reservations=Resources(nano_cpus=5_000_000_000))
+    big = sidecar(reservations=Resources(nano_cpus=5_000_000_000))
     nodes = [N1, N2, node("n3", cpus=6)]
     assert {"vpn.1": "n3", "client.1": "n3"} == places(run(view(nodes, [vpn, big])))
 
@@ -161,7 +161,7 @@ def offering(of: Node, **description: Any) -> Node:
 
 def test_the_first_takes_a_node_that_has_and_allows_what_both_ask_for() -> None:
     camera = DeviceRequest(kind="camera")
-    vpn, client = service("vpn", devices=(camera,)), follower(devices=(camera,))
+    vpn, client = service("vpn", devices=(camera,)), sidecar(devices=(camera,))
     one, two = (DeviceOffer(kind="camera", ids=ids) for ids in (("a",), ("a", "b")))
     nodes = [offering(N1, devices=(one,)), offering(N2, devices=(two,))]
     after = run(view(nodes, [vpn, client]))
@@ -173,28 +173,28 @@ def test_the_first_takes_a_node_that_has_and_allows_what_both_ask_for() -> None:
     } == held
     strict = offering(N1, forbidden=("bind", "privileged"))
     media = Mount(kind=MountKind.BIND, source="/media", target="/media")
-    for powerful in (follower(mounts=(media,)), follower(options={"privileged": True})):
+    for powerful in (sidecar(mounts=(media,)), sidecar(options={"privileged": True})):
         assert {"vpn.1": "n2", "client.1": "n2"} == places(run(view([strict, N2], [VPN, powerful])))
 
 
 def test_one_on_each_node_is_a_limit_for_both() -> None:
     vpn = service("vpn", replicas=2, placement=Placement(strategy=Strategy.BINPACK))
-    client = follower(replicas=2, placement=Placement(max_replicas_per_node=1))
+    client = sidecar(replicas=2, placement=Placement(max_replicas_per_node=1))
     found = places(run(view([N1, N2], [vpn, client])))
     assert {"n1", "n2"} == {found["client.1"], found["client.2"]}
 
 
 def test_a_global_service_follows_one_that_is_on_some_nodes_only() -> None:
     vpn = service("vpn", mode=Mode.GLOBAL, constraints=(SSD,))
-    client = follower(mode=Mode.GLOBAL)
+    client = sidecar(mode=Mode.GLOBAL)
     after = run(view([N1, N2, labelled(N3, disk="ssd")], [vpn, client]))
     assert [N3.id] == [one.node_id for one in after.tasks_of(client.id)]
     assert (1, 1) == (why(after, client, NOW_MS).desired, why(after, client, NOW_MS).healthy)
 
 
-def test_a_global_service_is_also_where_its_follower_is_not() -> None:
+def test_a_global_service_is_also_where_its_sidecar_is_not() -> None:
     vpn = service("vpn", mode=Mode.GLOBAL, update=UpdatePolicy(parallelism=0))
-    client = follower(mode=Mode.GLOBAL, constraints=(SSD,))
+    client = sidecar(mode=Mode.GLOBAL, constraints=(SSD,))
     before = run(view([N1, labelled(N2, disk="ssd")], [vpn, client]))
     new = evolve(vpn.spec, task=evolve(vpn.spec.task, command=("new",)))
     after = run(commit(before, PutService(spec=new)).view)
@@ -206,16 +206,16 @@ def test_why_says_what_it_waits_for() -> None:
     paused = evolve(N1, availability=Availability.PAUSE)
     nowhere = run(view([paused], [VPN, CLIENT]))
     assert "vpn" in why(nowhere, CLIENT, NOW_MS).slots[0].message
-    fast = follower(constraints=(SSD,))
+    fast = sidecar(constraints=(SSD,))
     [alone] = why(run(view([N1], [VPN, fast])), VPN, NOW_MS).slots
     assert alone.message == (
         "no suitable node: 1 of 1 lacks node.labels.disk==ssd "
         "(a node must suit client too: they run beside it)"
     )
-    two = follower(replicas=2)
+    two = sidecar(replicas=2)
     [missing] = why(view([N1], [VPN, two], [VPN_TASK, CLIENT_TASK]), two, NOW_MS).slots
     assert "vpn has 1 replica; `meshswarm service scale vpn=2` starts it" in missing.message
-    large = follower(reservations=Resources(nano_cpus=5_000_000_000))
+    large = sidecar(reservations=Resources(nano_cpus=5_000_000_000))
     [full] = why(view([N1, N2], [VPN, large], [VPN_TASK]), large, NOW_MS).slots
     assert "it runs beside vpn.1.vpn-1 on n1, which has fewer than 5 CPUs" in full.message
     assert {"n1"} == set(full.refusals)
@@ -235,14 +235,12 @@ def started(one: Task, at_ms: int, since_ms: int) -> Task:
     return evolve(one, status=evolve(one.status, started_at_ms=at_ms, since_ms=since_ms))
 
 
-@pytest.mark.parametrize(
-    ("anchor_ms", "is_renewed"), [(1_000, False), (1_999, False), (9_000, True)]
-)
+@pytest.mark.parametrize(("main_ms", "is_renewed"), [(1_000, False), (1_999, False), (9_000, True)])
 def test_it_is_renewed_when_the_other_container_was_restarted_in_place(
-    anchor_ms: int, is_renewed: bool
+    main_ms: int, is_renewed: bool
 ) -> None:
-    anchor = started(VPN_TASK, anchor_ms, since_ms=2_000)
-    before = view([N1], [VPN, CLIENT], [anchor, started(CLIENT_TASK, 3_000, since_ms=3_100)])
+    main = started(VPN_TASK, main_ms, since_ms=2_000)
+    before = view([N1], [VPN, CLIENT], [main, started(CLIENT_TASK, 3_000, since_ms=3_100)])
     decision = decided(before, dirty=frozenset({(Table.TASKS, VPN_TASK.id)}))
     stopped = [one.task_id for one in of_kind(decision, SetDesired)]
     assert stopped == ([CLIENT_TASK.id] if is_renewed else [])
@@ -250,8 +248,8 @@ def test_it_is_renewed_when_the_other_container_was_restarted_in_place(
 
 
 def test_a_clock_that_was_set_back_is_no_restart() -> None:
-    anchor = started(VPN_TASK, 9_000, since_ms=9_100)
-    before = view([N1], [VPN, CLIENT], [anchor, started(CLIENT_TASK, 3_000, since_ms=3_100)])
+    main = started(VPN_TASK, 9_000, since_ms=9_100)
+    before = view([N1], [VPN, CLIENT], [main, started(CLIENT_TASK, 3_000, since_ms=3_100)])
     assert () == tuple(decided(before).commands)
 
 
@@ -264,7 +262,7 @@ def test_it_is_looked_at_when_only_the_other_ones_row_changed() -> None:
 
 def test_it_takes_no_capacity_from_the_other_one_however_much_it_matters() -> None:
     vpn = service("vpn", mode=Mode.GLOBAL, reservations=ONE_CPU)
-    client = follower(mode=Mode.GLOBAL, reservations=ONE_CPU, priority=5)
+    client = sidecar(mode=Mode.GLOBAL, reservations=ONE_CPU, priority=5)
     after = run(view([node("n1", cpus=1)], [vpn, client]))
     assert {"vpn.0": "n1"} == places(after)
     assert "fewer than 1 CPUs unreserved" in why(after, client, NOW_MS).slots[0].message
@@ -306,14 +304,14 @@ def test_both_leave_a_host_that_shuts_down() -> None:
 
 def test_both_stay_where_no_other_node_takes_them() -> None:
     down = evolve(N1, state=NodeState.DOWN)
-    vpn, client = VPN, follower(constraints=(SSD,))
+    vpn, client = VPN, sidecar(constraints=(SSD,))
     before = view([down, N2], [vpn, client], [VPN_TASK, CLIENT_TASK])
     assert {"vpn.1": "n1", "client.1": "n1"} == places(run(before, n1=100_000))
 
 
 def test_its_volume_keeps_both_on_the_node_that_has_it() -> None:
     mount = Mount(kind=MountKind.VOLUME, source="data", target="/data")
-    client = follower(mounts=(mount,))
+    client = sidecar(mounts=(mount,))
     held = HeldVolumes(service="client", slot="1", node_id=N1.id, names=("data",), placed_at=1)
     crowd = service("web", replicas=3)
     others = [task(crowd, slot, N1) for slot in (1, 2, 3)]
@@ -336,7 +334,7 @@ def test_a_service_that_had_a_network_of_its_own_comes_to_the_other_one() -> Non
 
 def test_data_elsewhere_are_told_with_the_command_that_brings_both_there() -> None:
     mount = Mount(kind=MountKind.VOLUME, source="data", target="/data")
-    alone, client = service("client", mounts=(mount,)), follower(mounts=(mount,))
+    alone, client = service("client", mounts=(mount,)), sidecar(mounts=(mount,))
     held = HeldVolumes(service="client", slot="1", node_id=N2.id, names=("data",), placed_at=1)
     rows = [VPN_TASK, task(alone, 1, N2)]
     before = view([N1, N2], [VPN, alone], rows, held_volumes=[held])
@@ -350,14 +348,14 @@ def test_data_elsewhere_are_told_with_the_command_that_brings_both_there() -> No
 
 
 def test_nothing_is_moved_unasked_that_shares_a_network() -> None:
-    vpn, client = service("vpn", replicas=2), follower(replicas=2)
-    anchors = [task(vpn, slot, N1) for slot in (1, 2)]
-    rows = [beside(task(client, one.slot, N1), one) for one in anchors]
-    assert () == plan(view([N1, N2], [vpn, client], [*anchors, *rows]), NOW_MS)
+    vpn, client = service("vpn", replicas=2), sidecar(replicas=2)
+    mains = [task(vpn, slot, N1) for slot in (1, 2)]
+    rows = [beside(task(client, one.slot, N1), one) for one in mains]
+    assert () == plan(view([N1, N2], [vpn, client], [*mains, *rows]), NOW_MS)
 
 
 def test_services_that_follow_each_other_end_nobodys_pass() -> None:
     """No Compose file says so, but a client may."""
-    one, other = follower("a", of="b"), follower("b", of="a")
+    one, other = sidecar("a", of="b"), sidecar("b", of="a")
     assert {} == places(run(view([N1], [one, other])))
     assert TaskId("a-1") in run(view([N1], [one, other], [task(one, 1, N1)])).tasks
