@@ -53,7 +53,7 @@ lazy from meshswarm.store.commands import (
     encode_command,
     group_of,
 )
-lazy from meshswarm.store.feed import Copy, Delta, looked_up
+lazy from meshswarm.store.feed import Delta, WatchedCopy, looked_up
 lazy from meshswarm.store.log_entry import Request, proposal_of
 
 MAX_TOGETHER = 1_000
@@ -220,7 +220,7 @@ class Client(ManagerCalls):
             chunks = self.chunks(Lane.DATA, "watch", lambda: self._tables.asked(tables))
             try:
                 async with aclosing(chunks):
-                    copy = Copy()
+                    copy = WatchedCopy()
                     async for chunk in chunks:
                         view = copy.take(chunk.body, whole_of(chunk))
                         if view is not None and view.index >= newest:

@@ -39,7 +39,7 @@ import attrs
 
 from meshswarm.actions.backups.rebuilding import saved_state
 from meshswarm.features.backup.file import BackupReader
-from meshswarm.features.backup.keys import Secret
+from meshswarm.features.backup.keys import BackupSecret
 from meshswarm.features.vitals.week import read_points
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
@@ -253,7 +253,7 @@ def digest_of(data: bytes) -> str:
 async def facts_of(data: Path, repository: Path) -> dict[str, object]:
     """Return what this code reads from a data directory and a repository."""
     saved = await saved_state(Repository(url=str(repository), password=PASSPHRASE.encode()), None)
-    reader = BackupReader(io.BytesIO(saved.file), Secret.passphrase(PASSPHRASE.encode()))
+    reader = BackupReader(io.BytesIO(saved.file), BackupSecret.passphrase(PASSPHRASE.encode()))
     earlier = view_of_slices(reader.slices())
     key = keys.load(data / "node.key").public
     manager = Peer(name="n1", role=PeerRole.MANAGER, public_key=key, address="127.0.0.1:1")

@@ -13,7 +13,7 @@ from meshswarm.actions.checks.routes import left_outside, problems_after
 from meshswarm.actions.events import Accepted, Tell, info, warn, warning
 from meshswarm.actions.registries.deploying import resolved_service
 from meshswarm.actions.registries.pins import pinned, present_digest
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import wait
 from meshswarm.client import Client
 from meshswarm.control.scheduling.filters import holds
@@ -79,7 +79,7 @@ async def put_entry(
         return
     specs = {command.spec.name: command.spec.task for command in commands}
     try:
-        await wait(client, Goal(whole=frozenset(specs), specs=specs), wait_s, tell)
+        await wait(client, WaitGoal(whole=frozenset(specs), specs=specs), wait_s, tell)
     except RolledBack:
         await _restore(client, _present_settings(view), settings, tell)
         raise

@@ -9,7 +9,7 @@ from meshswarm.actions.checks.databases import check_databases
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.events import Accepted, Effects, Tell
 from meshswarm.actions.services.names import in_project, refuse_undeployed
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import wait
 from meshswarm.client import Client
 from meshswarm.compose.convert.files import MAX_BYTES
@@ -157,7 +157,7 @@ async def update_file(
     tell(Accepted((*effects, *done)))
     rolled = frozenset(service for service, effect in done if effect != "unchanged")
     if rolled and wait_s is not None:
-        await wait(client, Goal(whole=rolled, is_step=True), wait_s, tell)
+        await wait(client, WaitGoal(whole=rolled, is_step=True), wait_s, tell)
 
 
 async def remove_files(client: Client, kind: FileKind, names: Sequence[str]) -> Effects:

@@ -6,7 +6,7 @@ from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.events import Accepted, Tell, ignore, info
 from meshswarm.actions.services import names
 from meshswarm.actions.services.names import find_job
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, NotFound
@@ -29,7 +29,7 @@ async def run(client: Client, job: str, *, wait_s: float | None, tell: Tell = ig
     if wait_s is None:
         tell(info(f"run {runs[-1]} has started; `meshswarm job history {job}` shows its state"))
         return
-    await wait(client, Goal(whole=frozenset(runs)), wait_s, tell)
+    await wait(client, WaitGoal(whole=frozenset(runs)), wait_s, tell)
     tell(info(f"run {runs[-1]} is complete"))
 
 
@@ -72,7 +72,7 @@ async def _await_end(
 ) -> None:
     if wait_s is not None:
         gone = frozenset(view.services[run.service_id].spec.name for run in runs)
-        await wait(client, Goal(gone=gone), wait_s, tell)
+        await wait(client, WaitGoal(gone=gone), wait_s, tell)
 
 
 def _under_way(view: View, target: str) -> list[Run]:

@@ -14,7 +14,7 @@ from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.convert.mounts import is_of_project
 from meshswarm.compose.convert.profiles import ALL
-from meshswarm.compose.convert.project_files import Entry, EntryKind, Look
+from meshswarm.compose.convert.project_files import EntryKind, FolderEntry, Look
 from meshswarm.compose.project import Asked, Project, find
 from meshswarm.compose.source.assembly import Read
 from meshswarm.compose.source.yaml_source import Scalar
@@ -54,7 +54,7 @@ class WithheldFiles:
         self.left_out: set[str] = set()
         """The paths that were left out of a mounted folder or a build's context."""
 
-    def look(self, path: str, limit: int) -> tuple[Entry, ...]:
+    def look(self, path: str, limit: int) -> tuple[FolderEntry, ...]:
         """List a path like `Look`, without the withheld files."""
         if not (top := self._look(path, 1)) or top[0].kind is not EntryKind.FOLDER:
             return top
@@ -72,7 +72,7 @@ class WithheldFiles:
             return build
         return evolve(build, withheld=self._leave_out(top[0])) if top else build
 
-    def _leave_out(self, folder: Entry) -> frozenset[str]:
+    def _leave_out(self, folder: FolderEntry) -> frozenset[str]:
         """Record the withheld files in a folder, and return their paths relative to it."""
         start = folder.real_path.rstrip("/") + "/"
         inside = {file for file in self.paths if file.startswith(start)}

@@ -6,7 +6,7 @@ reads it, so every other file is refused, and its variables are those that were 
 
 from collections.abc import Container, Iterator
 
-from meshswarm.compose.convert.project_files import Entry
+from meshswarm.compose.convert.project_files import FolderEntry
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.load import Loaded, load_project, resolved
 from meshswarm.compose.project import Project, SourceFile
@@ -35,7 +35,7 @@ def load_pasted(text: bytes, variables: bytes, name: str | None) -> Loaded:
             raise OSError(_NO_FILES)
         return variables
 
-    def look(path: str, limit: int) -> tuple[Entry, ...]:
+    def look(path: str, limit: int) -> tuple[FolderEntry, ...]:
         raise OSError(f"cannot be sent: {_NO_FILES}")
 
     source = SourceFile(shown=FILE, path=f"{_FOLDER}/{FILE}", data=text)

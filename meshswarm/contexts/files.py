@@ -28,7 +28,7 @@ MANAGER = "manager"
 
 
 @frozen
-class Found:
+class FoundContext:
     """A context that a command uses, and the reason why it is this one."""
 
     name: str
@@ -222,7 +222,7 @@ _WHY = {
 }
 
 
-def current() -> Found:
+def current() -> FoundContext:
     """Return the context that commands use without `--context`.
 
     That is the one which the user chose last, by `context use` or by starting `meshswarm dev`. Else
@@ -233,7 +233,7 @@ def current() -> Found:
     """
     if exists(dev_chosen()):
         if (dev := dev_context()) is not None and _runs(dev):
-            return Found(DEV, dev, "`meshswarm dev` runs")
+            return FoundContext(DEV, dev, "`meshswarm dev` runs")
         if choice() is not None or everything().keys() & {USER, SYSTEM, MANAGER}:
             resume = f", and `meshswarm dev -d --data-dir {dev.parent}` resumes it" if dev else ""
             raise NotFound(
@@ -249,9 +249,9 @@ def current() -> Found:
                 "chooses one",
             )
         why = "chosen by `meshswarm context use`"
-        return Found(name, file, why, is_chosen=True)
+        return FoundContext(name, file, why, is_chosen=True)
     for name, file in built_in_contexts().items():
-        return Found(name, file, _WHY.get(name, "a dev cluster of this host"))
+        return FoundContext(name, file, _WHY.get(name, "a dev cluster of this host"))
     named = list(named_contexts())
     if named:
         raise NotFound(

@@ -41,18 +41,18 @@ DECIDING_S = 2.0
 
 
 @frozen(kw_only=True)
-class Recovery:
+class UnreplacedTasks:
     """The tasks of a killed node that have no replacement yet."""
 
     ended_before: frozenset[TaskId]
     """The tasks that had ended before the kill. They replace nothing."""
     left: tuple[Task, ...]
 
-    def after(self, view: View) -> Recovery:
+    def after(self, view: View) -> UnreplacedTasks:
         """Return the recovery without the tasks whose successors run or have completed."""
         slots = _slots(view, self.left)
         left = (task for task in self.left if not self._is_replaced(task, slots))
-        return Recovery(ended_before=self.ended_before, left=tuple(left))
+        return UnreplacedTasks(ended_before=self.ended_before, left=tuple(left))
 
     def patience_s(self, view: View) -> float:
         """Return how long to wait for further replacements, in seconds since the election.
@@ -71,14 +71,16 @@ class Recovery:
         )
 
 
-def recovery_of(view: View, lost: Iterable[Task]) -> Recovery:
+def recovery_of(view: View, lost: Iterable[Task]) -> UnreplacedTasks:
     """Begin to follow these tasks, one for each slot. `view` is from before the kill."""
     ended = frozenset(task.id for task in view.tasks.values() if task.status.state.is_terminal)
-    return Recovery(ended_before=ended, left=tuple({_key(task): task for task in lost}.values()))
+    return UnreplacedTasks(
+        ended_before=ended, left=tuple({_key(task): task for task in lost}.values())
+    )
 
 
 def _patience_s(view: View, lost: Task, slot: Slot | None) -> float:
-    """Return `Recovery.patience_s` for one task."""
+    """Return `UnreplacedTasks.patience_s` for one task."""
     service = view.services.get(lost.service_id)
     if service is None or slot is None or slot.is_left:
         return 0.0
@@ -235,7 +237,9 @@ async def _next_leader(client: Client, old: ManagerStatus) -> ManagerStatus:
         await asyncio.sleep(POLL_S)
 
 
-async def _follow(client: Client, recovery: Recovery) -> tuple[tuple[Task, ...], float | None]:
+async def _follow(
+    client: Client, recovery: UnreplacedTasks
+) -> tuple[tuple[Task, ...], float | None]:
     """Wait until the recovery is over. Return the tasks that got no replacement, and the loop's
     time at the last replacement."""
     clock = asyncio.get_running_loop().time

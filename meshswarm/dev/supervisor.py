@@ -42,7 +42,7 @@ class Child:
     pidfd: int
 
 
-class Supervisor:
+class NodeSupervisor:
     """The running nodes of one layout. `tell` gets a sentence for each event."""
 
     def __init__(self, layout: Layout, tell: Tell) -> None:
@@ -133,10 +133,10 @@ class Supervisor:
 
 
 @asynccontextmanager
-async def supervising(layout: Layout, tell: Tell) -> AsyncIterator[Supervisor]:
+async def supervising(layout: Layout, tell: Tell) -> AsyncIterator[NodeSupervisor]:
     """Run all nodes until the block ends, and make the cluster this host's default."""
     with layouts.claimed(layout):
-        supervisor = Supervisor(layout, tell)
+        supervisor = NodeSupervisor(layout, tell)
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGUSR1, supervisor.start_requested)
         layouts.record(layout)

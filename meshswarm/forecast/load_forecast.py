@@ -11,7 +11,7 @@ from attrs import Factory, frozen
 
 from meshswarm.features.autoscale.decide.needs import History, whole
 from meshswarm.features.autoscale.decide.outlook import TOLERANCE
-from meshswarm.features.autoscale.decide.rule import Verdict, decide
+from meshswarm.features.autoscale.decide.rule import ScalingDecision, decide
 from meshswarm.features.autoscale.decide.supply import Supply, supply_of
 from meshswarm.forecast.clock import Clock
 from meshswarm.forecast.ideal import IdealManagers
@@ -42,7 +42,7 @@ class Load:
 
     changes: tuple[LoadChange, ...]
     """In the order of time."""
-    present: Mapping[ServiceId, Verdict] = Factory(dict)
+    present: Mapping[ServiceId, ScalingDecision] = Factory(dict)
 
     def amount(self, service: Service, metric: Metric, at_ms: int) -> float | None:
         """Return the sum of the measure over all replicas; None if it is not known.
@@ -111,7 +111,7 @@ class SimulatedAutoscaler:
         elif supply.replicas == verdict.max < (needed := _needed(verdict)):
             self._tell(service, f"stays at its maximum of {verdict.max}; the load needs {needed}")
 
-    def _note_need(self, service: Service, verdict: Verdict, supply: Supply) -> None:
+    def _note_need(self, service: Service, verdict: ScalingDecision, supply: Supply) -> None:
         """Let the service's meter count the time in which the load needs more replicas."""
         meter = self._log.meters[service.id]
         meter.needed = _needed(verdict)
@@ -143,13 +143,13 @@ class SimulatedAutoscaler:
         return Measures(readings=readings, idle_ms=idle_ms)
 
 
-def _needed(verdict: Verdict) -> int:
+def _needed(verdict: ScalingDecision) -> int:
     """Return the replicas that the load needs; 0 if the serving ones are within the tolerance."""
     need = max((need.replicas or 0.0 for need in verdict.needs), default=0.0)
     return whole(need) if need > verdict.serving * (1 + TOLERANCE) + 1e-9 else 0
 
 
-def _why_too_few(verdict: Verdict, supply: Supply) -> str:
+def _why_too_few(verdict: ScalingDecision, supply: Supply) -> str:
     reasons = []
     if (needed := _needed(verdict)) > verdict.max:
         reasons.append(f"the load needs {needed} replicas, but its maximum is {verdict.max}")

@@ -24,7 +24,7 @@ from meshswarm.model.service import Service
 from meshswarm.model.standby import CopyState, VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.reports.problems.managers import broken_links, needed_managers
-from meshswarm.reports.verdict import Caveat, Gap, Outcome, Verdict
+from meshswarm.reports.verdict import Caveat, Gap, Survival, Verdict
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.lookups.standby import volume_groups_of, why_cannot_start
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -79,7 +79,7 @@ def verdicts(
     if len(nodes) > 1 and all(one.description.wire.is_loopback for one in nodes):
         return []  # the nodes of a dev cluster are not servers
     if sum(one.is_live for one in view.tasks.values()) > MOST_TASKS:
-        return [Verdict(stack=x, outcome=Outcome.UNKNOWN) for x in only or _stacks(view, None)]
+        return [Verdict(stack=x, outcome=Survival.UNKNOWN) for x in only or _stacks(view, None)]
     question = evolve(question, span_ms=SPAN_MS)
     rest = view if only is None or question.commands else narrowed(view, only)
     if question.commands or (len(nodes) > 1 and not _is_at_rest(rest)):
@@ -100,7 +100,7 @@ def verdicts(
             own = [cuts[one] for one in hosts[stack]]
             judged.append(_judge(view, rest, services, own, question.lags, margin))
         else:
-            judged.append(Verdict(stack=stack, outcome=Outcome.UNKNOWN))
+            judged.append(Verdict(stack=stack, outcome=Survival.UNKNOWN))
     return judged
 
 
@@ -196,7 +196,7 @@ def _cut(view: View, question: Question, margin: _Margin, node_id: NodeId, now_m
 def _of_one_server(view: View, stack: str) -> Verdict:
     return Verdict(
         stack=stack,
-        outcome=Outcome.FAILS,
+        outcome=Survival.FAILS,
         fatal_nodes=tuple(one.name for one in view.servers()),
         exceptions=(caveats.ONE_SERVER,),
     )
@@ -224,7 +224,7 @@ def _judge(
     found += caveats.of_address(now, rest, services)
     verdict = Verdict(
         stack=stack,
-        outcome=Outcome.FAILS,
+        outcome=Survival.FAILS,
         fatal_nodes=tuple(sorted({rest.nodes[on].name for on, one in harms if one.is_fatal})),
         exceptions=caveats.merged(stack, found),
     )
@@ -236,10 +236,10 @@ def _judge(
     copies = ((row, copy.node_id) for row in rows for copy in row.standbys)
     losses_ms = [_peak_loss_ms(row, lags.get((row.id, node_id))) for row, node_id in copies]
     is_ready = all(_is_ready(now, row) for row in rows)
-    outcome = Outcome.IN_PART if verdict.is_partial else Outcome.SURVIVES
+    outcome = Survival.IN_PART if verdict.is_partial else Survival.SURVIVES
     return evolve(
         verdict,
-        outcome=outcome if is_ready else Outcome.ONCE_IN_SYNC,
+        outcome=outcome if is_ready else Survival.ONCE_IN_SYNC,
         back_s=math.ceil(max(away_ms, default=0) / 1_000),
         loss_s=math.ceil(max(losses_ms, default=0) / 1_000),
     )

@@ -19,7 +19,7 @@ from meshswarm.mesh.incoming_calls import IncomingCalls
 from meshswarm.mesh.outgoing_calls import OutgoingCalls
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.send_queue import Send, SendQueue
-from meshswarm.mesh.shared_state import SharedState, Standing
+from meshswarm.mesh.shared_state import PeerStanding, SharedState
 
 logger = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ class Channel:
     def __init__(
         self,
         site: SharedState,
-        standing: Standing,
+        standing: PeerStanding,
         lane: Lane,
         send: Send,
         *,

@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager, suppress
 from meshswarm.mesh.channel import Channel
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane, Peer
-from meshswarm.mesh.shared_state import SharedState, Standing
+from meshswarm.mesh.shared_state import PeerStanding, SharedState
 from meshswarm.mesh.socket_reader import Sent
 
 WAITING_BYTES = 1 << 20
@@ -39,7 +39,7 @@ async def linked(site: SharedState, own_end: socket.socket, peer: Peer) -> Async
         writer.writelines((_NUMBER.pack(len(frames)), *parts))
         return Sent.OK
 
-    standing = Standing(peer)
+    standing = PeerStanding(peer)
     channel = Channel(site, standing, Lane.DATA, send)
     channel.connected()
     reading = site.start(_read(site, reader, channel), "child link")

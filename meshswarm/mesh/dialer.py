@@ -18,7 +18,7 @@ from meshswarm.mesh.frames import RoutingId, Type
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.name_resolution import NameResolver
 from meshswarm.mesh.peers import Lane
-from meshswarm.mesh.shared_state import SharedState, Standing
+from meshswarm.mesh.shared_state import PeerStanding, SharedState
 from meshswarm.mesh.socket_reader import Sent, SocketReader
 from meshswarm.mesh.sockets import (
     HANDSHAKE_FAILURES,
@@ -73,7 +73,7 @@ class Dialer:
         context: Context,
         keys: KeyPair,
         names: NameResolver,
-        standing: Standing,
+        standing: PeerStanding,
         lane: Lane,
         nonce: str,
     ) -> None:

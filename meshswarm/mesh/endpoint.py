@@ -25,10 +25,10 @@ from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.limits import DEFAULT_LIMITS, MeshLimits
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.listener import Listener
-from meshswarm.mesh.name_resolution import Found, NameResolver, look_up
+from meshswarm.mesh.name_resolution import LookupResult, NameResolver, look_up
 from meshswarm.mesh.peers import NODES, Lane, Peer, PeerRole
 from meshswarm.mesh.requests import CallHandler, NotifyHandler, StreamHandler
-from meshswarm.mesh.shared_state import SharedState, Standing
+from meshswarm.mesh.shared_state import PeerStanding, SharedState
 from meshswarm.mesh.socket_reader import Sent
 from meshswarm.mesh.sockets import Context
 from meshswarm.model.access import Need
@@ -59,7 +59,7 @@ class Endpoint:
         limits: MeshLimits = DEFAULT_LIMITS,
         context: Context | None = None,
         addresses_file: Path | None = None,
-        look_up: Callable[[str], Found] = look_up,
+        look_up: Callable[[str], LookupResult] = look_up,
     ) -> None:
         self._keys = keys
         self._listen = listen
@@ -151,7 +151,9 @@ class Endpoint:
         This is for a caller that was authenticated in another way than by its key. Close the link
         when the caller's rights end.
         """
-        return Link(Standing(me), {}, self._site.limits, partial(self._loop_back, Standing(caller)))
+        return Link(
+            PeerStanding(me), {}, self._site.limits, partial(self._loop_back, PeerStanding(caller))
+        )
 
     def link_over(self, own_end: socket.socket, peer: Peer) -> AbstractAsyncContextManager[Link]:
         """Talk to a parent or child process over a socket pair. It has the rights of `peer`."""
@@ -385,7 +387,7 @@ class Endpoint:
         for dialer in self._dialers.get(node, ()):
             dialer.heard_elsewhere()
 
-    def _loop_back(self, standing: Standing, lane: Lane) -> Channel:
+    def _loop_back(self, standing: PeerStanding, lane: Lane) -> Channel:
         loop = asyncio.get_running_loop()
         waiting = 0
 

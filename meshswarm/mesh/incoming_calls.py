@@ -13,7 +13,7 @@ from meshswarm.mesh.frames import NUMBER_MAX, Message, Type
 from meshswarm.mesh.peers import EVERYONE
 from meshswarm.mesh.requests import CallHandler, Request, StreamHandler
 from meshswarm.mesh.send_queue import SendQueue
-from meshswarm.mesh.shared_state import SharedState, Standing
+from meshswarm.mesh.shared_state import PeerStanding, SharedState
 from meshswarm.mesh.streams import Credit
 
 logger = logging.getLogger(__name__)
@@ -36,7 +36,7 @@ class IncomingCalls:
     """The running handlers by correlation. They are cancelled when the caller gives up or its
     connection ends."""
 
-    def __init__(self, site: SharedState, standing: Standing, outlet: SendQueue) -> None:
+    def __init__(self, site: SharedState, standing: PeerStanding, outlet: SendQueue) -> None:
         self._site = site
         self._standing = standing
         self._outlet = outlet

@@ -16,14 +16,14 @@ from meshswarm.errors import Denied
 from meshswarm.ids import NodeId, node_id_of
 from meshswarm.mesh.drop_counts import DropCause
 from meshswarm.mesh.peers import Peer, PeerRole
-from meshswarm.mesh.shared_state import SharedState, Standing
+from meshswarm.mesh.shared_state import PeerStanding, SharedState
 
 
 @define(eq=False)
 class Joiner:
     """An unknown key that is connected, or was within its time."""
 
-    standing: Standing
+    standing: PeerStanding
     since: float
     messages: int = 0
     is_refused: bool = False
@@ -65,7 +65,7 @@ class Joiners:
                 what = "was removed, and can only ask whether that is so"
                 self._site.faults.note(DropCause.REFUSED_KEY, node, what)
             peer = Peer(name=node, role=role, public_key=public_key)
-            standing = Standing(peer, calls_left=limits.joiner_calls)
+            standing = PeerStanding(peer, calls_left=limits.joiner_calls)
             self.present[node] = Joiner(standing, self._site.now())
         return node
 

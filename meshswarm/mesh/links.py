@@ -9,7 +9,7 @@ from meshswarm.mesh.channel import Channel
 from meshswarm.mesh.limits import MeshLimits
 from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.mesh.requests import Chunk, Reply
-from meshswarm.mesh.shared_state import Standing
+from meshswarm.mesh.shared_state import PeerStanding
 
 
 class Link:
@@ -26,7 +26,7 @@ class Link:
 
     def __init__(
         self,
-        standing: Standing,
+        standing: PeerStanding,
         lanes: dict[Lane, Channel],
         limits: MeshLimits,
         dial: Callable[[Lane], Channel] | None = None,

@@ -20,7 +20,7 @@ from meshswarm.mesh.joiners import Joiners
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import NODES, Lane, check_address
-from meshswarm.mesh.shared_state import SharedState, Standing
+from meshswarm.mesh.shared_state import PeerStanding, SharedState
 from meshswarm.mesh.socket_reader import Sent, SocketReader
 from meshswarm.mesh.sockets import (
     HANDSHAKE_FAILURES,
@@ -225,7 +225,7 @@ class Listener:
         self._on_entered(user)
         return channel
 
-    def _take_back(self, standing: Standing, older: int, raw: bytes) -> bool:
+    def _take_back(self, standing: PeerStanding, older: int, raw: bytes) -> bool:
         """Let an older process be the node again, if it is the registered one or the only one.
 
         The newer process is then held up with its next message, as if it had come second.
@@ -242,7 +242,7 @@ class Listener:
         standing.incarnation = older
         return True
 
-    def _standing(self, user: NodeId) -> Standing | None:
+    def _standing(self, user: NodeId) -> PeerStanding | None:
         """Return the entry of a peer; None if the peer may not connect any more."""
         if (peer := self._site.allowed.get(user)) is not None:
             return self._site.standing(peer)

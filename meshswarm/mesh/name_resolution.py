@@ -30,21 +30,21 @@ NAMES_MAX = 1024
 
 
 @frozen
-class Found:
+class LookupResult:
     """The result of a lookup: numeric addresses, or the reason why there are none."""
 
     addresses: tuple[str, ...] = ()
     error: str = ""
 
 
-def look_up(host: str) -> Found:
+def look_up(host: str) -> LookupResult:
     """Return the addresses of `host`, IPv4 first. Blocks until the system's resolver gives up."""
     try:
         infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
-        return Found(error=getattr(error, "strerror", None) or str(error))
+        return LookupResult(error=getattr(error, "strerror", None) or str(error))
     addresses = dict.fromkeys(str(info[4][0]) for info in infos)
-    return Found(tuple(sorted(addresses, key=_is_ipv6)))
+    return LookupResult(tuple(sorted(addresses, key=_is_ipv6)))
 
 
 @define(eq=False)
@@ -90,7 +90,7 @@ class NameResolver:
         self,
         on_answer: Callable[[], None],
         file: Path | None = None,
-        look_up: Callable[[str], Found] = look_up,
+        look_up: Callable[[str], LookupResult] = look_up,
     ) -> None:
         self._on_answer = on_answer
         self._look_up = look_up
@@ -175,7 +175,7 @@ class NameResolver:
         if found.addresses:
             self._remembered.put(name, found.addresses)
 
-    def _answered(self, name: str, found: Found) -> None:
+    def _answered(self, name: str, found: LookupResult) -> None:
         host = self._hosts[name]
         host.is_asking = False
         host.is_answered.set()

@@ -12,7 +12,7 @@ from meshswarm.mesh.drop_counts import DropCause
 from meshswarm.mesh.frames import Message, Type
 from meshswarm.mesh.requests import Chunk, Reply
 from meshswarm.mesh.send_queue import SendQueue
-from meshswarm.mesh.shared_state import SharedState, Standing
+from meshswarm.mesh.shared_state import PeerStanding, SharedState
 from meshswarm.mesh.socket_reader import Sent
 from meshswarm.mesh.streams import ChunkReader
 
@@ -24,7 +24,7 @@ answer comes."""
 class OutgoingCalls:
     """Open calls and streams by correlation. Each of them ends, at the latest by `end`."""
 
-    def __init__(self, site: SharedState, standing: Standing, outlet: SendQueue) -> None:
+    def __init__(self, site: SharedState, standing: PeerStanding, outlet: SendQueue) -> None:
         self._site = site
         self._standing = standing
         self._outlet = outlet

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from meshswarm.mesh.drop_counts import DropCause
 from meshswarm.mesh.frames import Type, encode
-from meshswarm.mesh.shared_state import SharedState, Standing
+from meshswarm.mesh.shared_state import PeerStanding, SharedState
 from meshswarm.mesh.socket_reader import Sent
 
 Send = Callable[[Sequence[bytes]], Sent]
@@ -24,7 +24,11 @@ class SendQueue:
     """
 
     def __init__(
-        self, site: SharedState, standing: Standing, send: Send, on_broken: Callable[[str], None]
+        self,
+        site: SharedState,
+        standing: PeerStanding,
+        send: Send,
+        on_broken: Callable[[str], None],
     ) -> None:
         self.is_open = False
         self.send = send

@@ -23,7 +23,7 @@ from meshswarm.mesh.requests import (
 
 
 @define(eq=False)
-class Standing:
+class PeerStanding:
     """The facts about one peer, shared by all its connections."""
 
     peer: Peer
@@ -79,7 +79,7 @@ class SharedState:
         self.removed_nodes: set[NodeId] = set()
         """Those of them that may ask whether they were removed."""
         self._by_key: dict[bytes, Peer] = {}
-        self._standings: dict[NodeId, Standing] = {}
+        self._standings: dict[NodeId, PeerStanding] = {}
         self.sequences = itertools.count(1)
         """The sequence numbers of the messages that we send."""
         self._tasks: asyncio.TaskGroup | None = None
@@ -135,12 +135,12 @@ class SharedState:
         peer = self._by_key.get(public_key)
         return peer.id if peer else None
 
-    def standing(self, peer: Peer) -> Standing:
+    def standing(self, peer: Peer) -> PeerStanding:
         """Return the entry of `peer`, which is empty at first. There is one entry per peer that is
         allowed or dialed."""
-        return self._standings.setdefault(peer.id, Standing(peer))
+        return self._standings.setdefault(peer.id, PeerStanding(peer))
 
-    def keep(self, standing: Standing) -> None:
+    def keep(self, standing: PeerStanding) -> None:
         """Keep the entry of a peer from before it was allowed."""
         self._standings[standing.peer.id] = standing
 
@@ -148,7 +148,7 @@ class SharedState:
         """Return whether the cluster is known to have accepted a newer process of the node."""
         return self.registered is not None and incarnation < self.registered(node)
 
-    def may_return(self, standing: Standing, incarnation: int) -> bool:
+    def may_return(self, standing: PeerStanding, incarnation: int) -> bool:
         """Return whether a process may still be the node, although a newer one was heard.
 
         That one may be a copy that the cluster refuses. But if it has answered at the node's

@@ -28,7 +28,7 @@ PIECE_BYTES = 256 * 1024
 
 
 @frozen
-class Source:
+class ImageSource:
     """A node that may have an image."""
 
     id: NodeId
@@ -42,9 +42,9 @@ class Location:
     index: int = 0
     image: Image | None = None
     """None if the digest is a registry's."""
-    upstream: tuple[Source, ...] = ()
+    upstream: tuple[ImageSource, ...] = ()
     """The nodes before the asking one in the chain, nearest first. It waits only for these."""
-    others: tuple[Source, ...] = ()
+    others: tuple[ImageSource, ...] = ()
     is_keeper: bool = False
 
 
@@ -111,7 +111,7 @@ class Read:
 
 
 @frozen(kw_only=True)
-class Offer:
+class ManifestRequest:
     """The body of `OFFER`, which asks a node for the manifest of an image from a registry."""
 
     repository: str

@@ -70,7 +70,7 @@ class RegistryLogin:
     version: Version = Version(0)
 
 
-class Verdict(Enum):
+class AnswerKind(Enum):
     """How a registry has answered."""
 
     ACCEPTED = "accepted"
@@ -83,7 +83,7 @@ class Verdict(Enum):
 class RegistryAnswer:
     """The result of a question to a registry."""
 
-    verdict: Verdict
+    verdict: AnswerKind
     message: str = ""
     digest: str = ""
 
@@ -91,7 +91,7 @@ class RegistryAnswer:
     def is_limited(self) -> bool:
         """Return whether the registry's limit of requests is used up for more than a minute."""
         is_lasting = is_rate_limit(self.message) and retry_after_s(self.message) > 60
-        return self.verdict is Verdict.NO_ANSWER and is_lasting
+        return self.verdict is AnswerKind.NO_ANSWER and is_lasting
 
 
 def is_rate_limit(message: str) -> bool:

@@ -10,7 +10,7 @@ from attrs import Factory, evolve, frozen
 
 from meshswarm.model.addresses import node_address
 from meshswarm.model.network import Protocol
-from meshswarm.network.endpoints import Endpoint, Standing
+from meshswarm.network.endpoints import Standing, TaskEndpoint
 from meshswarm.network.ingress import Ingress, Target
 from meshswarm.network.outlook import Outlook
 
@@ -69,7 +69,7 @@ def closed(outlook: Outlook, ingress: Ingress) -> Ingress:
     return evolve(ingress, targets=(), forward=forward)
 
 
-def _targets(outlook: Outlook, tasks: Iterable[Endpoint]) -> frozenset[Target]:
+def _targets(outlook: Outlook, tasks: Iterable[TaskEndpoint]) -> frozenset[Target]:
     """Return the targets on other nodes. On this node, the fence resets the connections itself."""
     return frozenset(
         (node_address(outlook.me.wire.pool, outlook.peers[one.node_id].number), port)

@@ -47,7 +47,7 @@ while its agent is away, and the members of a cluster must meet before they can 
 
 
 @frozen(kw_only=True)
-class Endpoint:
+class TaskEndpoint:
     """A placed task that others may want to reach."""
 
     task_id: TaskId
@@ -121,7 +121,7 @@ def network_problems(view: View) -> list[tuple[str, str]]:
     return [(node.name, one) for node in nodes for one in node.description.wire.problems]
 
 
-def endpoint_of(view: View, task: Task) -> Endpoint | None:
+def endpoint_of(view: View, task: Task) -> TaskEndpoint | None:
     """Return the task as an endpoint; None if it has ended, or has neither address nor port."""
     if task.node_id is None:
         return None
@@ -135,7 +135,7 @@ def endpoint_of(view: View, task: Task) -> Endpoint | None:
     servers = spec.options.get("dns")
     fixed = tuple((taken, port.protocol) for port in spec.ports if (taken := spec.host_port(port)))
     shared = {port.shown for port in spec.ports if (port.published, port.protocol) not in fixed}
-    return Endpoint(
+    return TaskEndpoint(
         task_id=task.id,
         service_id=task.service_id,
         node_id=task.node_id,
@@ -181,7 +181,7 @@ def _host_ports(published: Iterable[str]) -> dict[str, int]:
     return found
 
 
-def chosen(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
+def chosen(endpoints: Iterable[TaskEndpoint]) -> list[TaskEndpoint]:
     """Return those endpoints of one service that get new connections, sorted by task id.
 
     A task without a health check gets none while an earlier task of its slot is as fit. So in a

@@ -8,7 +8,7 @@ from attrs import frozen
 from meshswarm.ids import ServiceId
 from meshswarm.model.addresses import node_address, substitutes_of
 from meshswarm.model.network import Protocol
-from meshswarm.network.endpoints import Endpoint, Standing, chosen
+from meshswarm.network.endpoints import Standing, TaskEndpoint, chosen
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.served import Dialing, Forward, Inlet
 from meshswarm.store.lookups.ports import is_private
@@ -159,12 +159,14 @@ def _ingress(outlook: Outlook, key: PortKey, service_id: ServiceId, *, is_held: 
     )
 
 
-def _is_refused(outlook: Outlook, task: Endpoint) -> bool:
+def _is_refused(outlook: Outlook, task: TaskEndpoint) -> bool:
     node = outlook.routes.nodes.get(task.node_id)
     return node is not None and outlook.refuses(node)
 
 
-def _here(outlook: Outlook, tasks: Sequence[Endpoint], key: PortKey, host: str) -> Iterator[Target]:
+def _here(
+    outlook: Outlook, tasks: Sequence[TaskEndpoint], key: PortKey, host: str
+) -> Iterator[Target]:
     """Yield where these tasks of this node listen. `host` is an address of the node."""
     for one in tasks:
         port = one.ingress_ports[key]
@@ -175,7 +177,7 @@ def _here(outlook: Outlook, tasks: Sequence[Endpoint], key: PortKey, host: str) 
             yield address, port.target
 
 
-def _elsewhere(outlook: Outlook, tasks: Sequence[Endpoint], key: PortKey) -> Iterator[Target]:
+def _elsewhere(outlook: Outlook, tasks: Sequence[TaskEndpoint], key: PortKey) -> Iterator[Target]:
     """Yield where these tasks of other nodes are reached: a node once for each of its tasks."""
     me = outlook.me
     for one in tasks:

@@ -8,7 +8,7 @@ from attrs import Factory, evolve, frozen
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.addresses import node_address, tunnel_address
 from meshswarm.model.network import Network
-from meshswarm.network.endpoints import Endpoint, Standing
+from meshswarm.network.endpoints import Standing, TaskEndpoint
 from meshswarm.network.routes import NodeRoute, Routes
 from meshswarm.network.served import OpenNamespace
 from meshswarm.store.view import Table
@@ -51,16 +51,16 @@ class Outlook:
         return self.routes.changed(self.routes.index, unheard) if unheard else self.routes
 
     @cached_property
-    def endpoints(self) -> Mapping[ServiceId, Sequence[Endpoint]]:
+    def endpoints(self) -> Mapping[ServiceId, Sequence[TaskEndpoint]]:
         """Return the endpoints of each service, sorted by task id."""
-        found: dict[ServiceId, list[Endpoint]] = {}
+        found: dict[ServiceId, list[TaskEndpoint]] = {}
         for task_id in sorted(self.routes.tasks):
             one = self.heard.tasks[task_id]
             found.setdefault(one.service_id, []).append(one)
         return found
 
     @cached_property
-    def own(self) -> Sequence[Endpoint]:
+    def own(self) -> Sequence[TaskEndpoint]:
         """Return the endpoints on this node."""
         return [one for one in self.routes.tasks.values() if one.node_id == self.me.id]
 
@@ -75,9 +75,9 @@ class Outlook:
         ]
 
     @cached_property
-    def members(self) -> Mapping[str, Sequence[Endpoint]]:
+    def members(self) -> Mapping[str, Sequence[TaskEndpoint]]:
         """Return the endpoints in each of `networks`."""
-        found: dict[str, list[Endpoint]] = {network.name: [] for network in self.networks}
+        found: dict[str, list[TaskEndpoint]] = {network.name: [] for network in self.networks}
         for endpoints in self.endpoints.values():
             for one in endpoints:
                 for name in one.addresses.keys() & found.keys():
@@ -120,7 +120,7 @@ class Outlook:
         """
         return bool(self.routes.networks) or any(x.ports for x in self.routes.services.values())
 
-    def in_network(self, service_id: ServiceId, network: Network) -> list[Endpoint]:
+    def in_network(self, service_id: ServiceId, network: Network) -> list[TaskEndpoint]:
         """Return the service's endpoints that have an address in the network."""
         return [one for one in self.endpoints.get(service_id, ()) if network.name in one.addresses]
 

@@ -19,7 +19,7 @@ from meshswarm.model.network import EndpointMode, Network, Port, Wire
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.standby import Stream
-from meshswarm.network.endpoints import Endpoint, endpoint_of
+from meshswarm.network.endpoints import TaskEndpoint, endpoint_of
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.lookups.ports import is_database, open_ports
 from meshswarm.store.lookups.replacements import clients_of, is_replaced
@@ -117,14 +117,20 @@ class StreamRoute:
 
 
 Route = (
-    NodeRoute | Network | ServiceRoute | Endpoint | AccountRoute | CertificateRoute | StreamRoute
+    NodeRoute
+    | Network
+    | ServiceRoute
+    | TaskEndpoint
+    | AccountRoute
+    | CertificateRoute
+    | StreamRoute
 )
 
 KINDS: Mapping[Table, type[Route]] = {
     Table.NODES: NodeRoute,
     Table.NETWORKS: Network,
     Table.SERVICES: ServiceRoute,
-    Table.TASKS: Endpoint,
+    Table.TASKS: TaskEndpoint,
     Table.HTTP_ENTRIES: AccountRoute,
     Table.CERTIFICATES: CertificateRoute,
     Table.VOLUME_SETS: StreamRoute,
@@ -140,7 +146,7 @@ class Routes:
     nodes: Map[NodeId, NodeRoute] = Map()
     networks: Map[str, Network] = Map()
     services: Map[ServiceId, ServiceRoute] = Map()
-    tasks: Map[TaskId, Endpoint] = Map()
+    tasks: Map[TaskId, TaskEndpoint] = Map()
     http_entries: Map[str, AccountRoute] = Map()
     certificates: Map[str, CertificateRoute] = Map()
     volume_sets: Map[str, StreamRoute] = Map()

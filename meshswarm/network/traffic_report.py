@@ -13,7 +13,7 @@ from meshswarm.model.addresses import MAX_ADDRESSED_SERVICES
 from meshswarm.model.network import EndpointMode
 from meshswarm.model.service import Service
 from meshswarm.model.task import Health, Reason, Task
-from meshswarm.network.endpoints import Endpoint, Standing, carries_traffic, chosen, endpoint_of
+from meshswarm.network.endpoints import Standing, TaskEndpoint, carries_traffic, chosen, endpoint_of
 from meshswarm.store.lookups.ports import open_ports, private_ports
 from meshswarm.store.view import View
 
@@ -58,13 +58,13 @@ def _reports(view: View, tasks: Iterable[Task]) -> list[EndpointReport]:
     return [_report(view, one, gets_traffic=one.task_id in served) for one in endpoints]
 
 
-def _balanced(view: View, task: Task) -> Endpoint | None:
+def _balanced(view: View, task: Task) -> TaskEndpoint | None:
     """Return the task as an endpoint, unless it has only host ports, which are always open."""
     one = endpoint_of(view, task)
     return one if one and (one.addresses or any(port.is_ingress for port in one.ports)) else None
 
 
-def _report(view: View, endpoint: Endpoint, *, gets_traffic: bool) -> EndpointReport:
+def _report(view: View, endpoint: TaskEndpoint, *, gets_traffic: bool) -> EndpointReport:
     task, node = view.tasks[endpoint.task_id], view.nodes.get(endpoint.node_id)
     where = endpoint.node_id if node is None else node.name
     reason = _REASONS[endpoint.standing]

@@ -7,7 +7,7 @@ from attrs import evolve
 
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import EndpointMode, Network
-from meshswarm.network.endpoints import Endpoint, Standing, chosen
+from meshswarm.network.endpoints import Standing, TaskEndpoint, chosen
 from meshswarm.network.outlook import Outlook
 from meshswarm.network.routes import ServiceRoute
 from meshswarm.network.served import Asker, Name, Zone
@@ -24,7 +24,7 @@ def _zone_of(outlook: Outlook, network: Network) -> Zone:
     """Return the names of a network. A name of several services has the addresses of all."""
     names: dict[str, Name] = {}
     pointers: dict[str, str] = {}
-    containers: dict[str, list[Endpoint]] = {}
+    containers: dict[str, list[TaskEndpoint]] = {}
     routes = (outlook.routes.services.get(service_id) for service_id in sorted(network.services))
     services = [one for one in routes if one is not None]
     may_have = _name_rule(services)
@@ -72,11 +72,11 @@ def _endings(service: ServiceRoute) -> tuple[str, ...]:
 
 
 def _names(
-    service: ServiceRoute, network: Network, tasks: Sequence[Endpoint]
+    service: ServiceRoute, network: Network, tasks: Sequence[TaskEndpoint]
 ) -> Iterator[tuple[str, Name]]:
     """Yield all names of a service and of its replicas."""
 
-    def addresses(some: Sequence[Endpoint]) -> tuple[str, ...]:
+    def addresses(some: Sequence[TaskEndpoint]) -> tuple[str, ...]:
         return tuple(one.addresses[network.name] for one in some)
 
     virtual = network.services[service.id] if service.endpoint_mode is EndpointMode.VIP else ""
@@ -91,7 +91,7 @@ def _names(
         for ending in endings:
             yield f"{text}{ending}", whole
             yield f"tasks.{text}{ending}", each
-    replicas: dict[str, list[Endpoint]] = {}
+    replicas: dict[str, list[TaskEndpoint]] = {}
     for one in tasks:
         replicas.setdefault(_task_name(service, one), []).append(one)
     for text, some in replicas.items():
@@ -100,7 +100,7 @@ def _names(
         yield from ((f"{one}{ending}", replica) for one in texts for ending in endings)
 
 
-def _task_name(service: ServiceRoute, task: Endpoint) -> str:
+def _task_name(service: ServiceRoute, task: TaskEndpoint) -> str:
     """Return the name that Compose gives the replica's container."""
     parts = (service.stack, service.short_name, task.slot or task.node_id)
     return "-".join(str(part) for part in parts if part)

@@ -16,7 +16,7 @@ from meshswarm.agent.volumes.standby import CheckStart
 from meshswarm.entry.traffic import ANSWERING
 from meshswarm.features.autoscale.agent import LoadServer
 from meshswarm.features.backup.agent.archiving import Archiver
-from meshswarm.features.backup.agent.copies import Copies, InPool
+from meshswarm.features.backup.agent.copies import InPool, LocalCopies
 from meshswarm.features.backup.agent.databases import Databases
 from meshswarm.features.backup.agent.fetching import Fetcher
 from meshswarm.features.backup.agent.replaced import ReplacedData
@@ -264,9 +264,9 @@ def _add_backups(
     serve_repository(agent.endpoint, agent.data_dir / FOLDER, saver, fetcher, agent.runtime_of)
 
 
-def _add_copies(agent: Agent, data: VolumeData, pool: InPool, files: BackupServer) -> Copies:
+def _add_copies(agent: Agent, data: VolumeData, pool: InPool, files: BackupServer) -> LocalCopies:
 
-    copies = Copies(
+    copies = LocalCopies(
         data=data,
         space=agent.space,
         pool=pool,

@@ -20,7 +20,7 @@ from meshswarm.pacing import wall_clock
 
 
 @frozen(kw_only=True)
-class Owner:
+class DirectoryOwner:
     """The content of the file that says whose directory this is."""
 
     cluster_id: ClusterId
@@ -107,14 +107,14 @@ def _take_over(file: Path, cluster_id: ClusterId, node_id: NodeId) -> int:
             hint="each node needs a data_dir and a key of its own",
         )
     incarnation = max(wall_clock.now_ms(), present.incarnation + 1 if present else 0)
-    owner = Owner(cluster_id=cluster_id, node_id=node_id, incarnation=incarnation)
+    owner = DirectoryOwner(cluster_id=cluster_id, node_id=node_id, incarnation=incarnation)
     replace_file(file, codec.encode(owner))
     return incarnation
 
 
-def _read(file: Path) -> Owner | None:
+def _read(file: Path) -> DirectoryOwner | None:
     try:
-        return codec.decode(file.read_bytes(), Owner)
+        return codec.decode(file.read_bytes(), DirectoryOwner)
     except FileNotFoundError:
         return None
     except codec.Undecodable as error:

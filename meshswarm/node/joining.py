@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 from meshswarm import __version__
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.errors import NO_QUORUM, Denied, KeyRefused, MeshswarmError, Unavailable
 from meshswarm.formats import codec
 from meshswarm.mesh import keys
@@ -52,7 +52,7 @@ def own_keys(file: Path) -> KeyPair:
 
 
 def ask_to_join(
-    token: JoinToken,
+    token: TokenContent,
     pair: KeyPair,
     name: str,
     address: str,
@@ -76,7 +76,7 @@ def ask_to_join(
 
 
 async def _ask(
-    token: JoinToken, pair: KeyPair, request: JoinRequest, patience_s: float
+    token: TokenContent, pair: KeyPair, request: JoinRequest, patience_s: float
 ) -> JoinAnswer:
     incarnation = wall_clock.now_ms()
     deadline = time.monotonic() + patience_s

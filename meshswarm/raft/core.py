@@ -22,7 +22,7 @@ from meshswarm.raft.types import (
     Entry,
     EntryKind,
     HardState,
-    News,
+    PeerNews,
     Role,
     Snapshot,
     SnapshotMeta,
@@ -252,7 +252,7 @@ class RaftCore:
             else:
                 progress.snapshot_failed()
 
-    def catch_up(self, news: News) -> bool:
+    def catch_up(self, news: PeerNews) -> bool:
         """Send peers the `news` that they do not know yet.
 
         Returns whether any peer lacked some of it. Call this a little after the news was seen
@@ -320,10 +320,10 @@ class RaftCore:
         return self._state.log.committed
 
     @property
-    def news(self) -> News:
+    def news(self) -> PeerNews:
         """The news that a leader's peers should get soon, but not at once."""
         log, reign = self._state.log, self._state.reign
-        return News(log.committed, log.last_index, reign.reads.position if reign else 0)
+        return PeerNews(log.committed, log.last_index, reign.reads.position if reign else 0)
 
     @property
     def is_settled(self) -> bool:

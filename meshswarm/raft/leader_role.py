@@ -22,7 +22,7 @@ from meshswarm.raft.messages import (
 )
 from meshswarm.raft.progress import Progress, ProgressState
 from meshswarm.raft.state import LeaderState, RaftState
-from meshswarm.raft.types import Entry, EntryKind, News, Snapshot
+from meshswarm.raft.types import Entry, EntryKind, PeerNews, Snapshot
 
 
 def tick(state: RaftState, reign: LeaderState) -> None:
@@ -116,7 +116,7 @@ def flush(state: RaftState, reign: LeaderState) -> None:
                 break
 
 
-def catch_up(state: RaftState, reign: LeaderState, news: News) -> bool:
+def catch_up(state: RaftState, reign: LeaderState, news: PeerNews) -> bool:
     """Send peers what `flush` has left out. Return whether anything was missing.
 
     To save messages, `flush` sends to no more peers than a majority needs (`thrifty_sends`). This
@@ -352,7 +352,7 @@ def commit(state: RaftState) -> None:
             thrifty_sends.note_quick(state, reign)
         if change == log.committed:
             # Tell the peers now: a leader that the change removes steps down when it applies it.
-            catch_up(state, reign, News(log.committed, log.last_index, reads=0))
+            catch_up(state, reign, PeerNews(log.committed, log.last_index, reads=0))
 
 
 def _complete_reads(state: RaftState, reign: LeaderState) -> None:

@@ -54,7 +54,7 @@ class HardState:
     commit: Index = Index(0)
 
 
-class News(NamedTuple):
+class PeerNews(NamedTuple):
     """The news that a leader's peers should get soon, but not at once."""
 
     commit: Index

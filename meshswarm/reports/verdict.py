@@ -12,7 +12,7 @@ from meshswarm.model.standby import LEASE_S
 MOST_NAMED, MOST_STACKS = 3, 10
 
 
-class Outcome(Enum):
+class Survival(Enum):
     """The answer of a verdict, from the best to the worst."""
 
     SURVIVES = "survives"
@@ -69,7 +69,7 @@ class Verdict:
     """What the power cut of one server does to a stack, at worst."""
 
     stack: str
-    outcome: Outcome
+    outcome: Survival
     back_s: int | None = None
     """The longest outage, without the programs' own start; None unless the stack comes back."""
     loss_s: int | None = None
@@ -80,7 +80,7 @@ class Verdict:
     @property
     def survives(self) -> bool:
         """Return whether the stack would come back if a server lost its power now."""
-        return self.outcome is Outcome.SURVIVES
+        return self.outcome is Survival.SURVIVES
 
     @property
     def cut_loss_s(self) -> int | None:
@@ -100,10 +100,10 @@ class Verdict:
     def _about(self, stacks: Sequence[str]) -> str:
         who = listed(stacks, most=MOST_STACKS)
         has, does, s = ("have", "do", "") if stacks[1:] else ("has", "does", "s")
-        if self.outcome is Outcome.UNKNOWN:
+        if self.outcome is Survival.UNKNOWN:
             instead = "try `meshswarm simulate --kill NODE`"
             return f"{who} {has} no verdict, since the forecasts did not finish; {instead}"
-        if self.outcome is Outcome.FAILS:
+        if self.outcome is Survival.FAILS:
             where = listed(self.fatal_nodes, " or ", most=MOST_NAMED) or "a server"
             return f"{who} {does} not survive the loss of {where}"
         if self.is_partial:
@@ -135,14 +135,14 @@ class Verdict:
                 "because" if is_reason else "except" if is_back and not self.is_partial else "also"
             )
             yield f"  {word}: {plain_line(str(one))}"
-        if self.outcome is Outcome.IN_PART and self.back_s:
+        if self.outcome is Survival.IN_PART and self.back_s:
             yield f"  otherwise: {self._cost}"
 
 
 def verdict_lines(verdicts: Iterable[Verdict]) -> Iterator[str]:
     """Yield each verdict once, for all stacks that have it. The worst comes first."""
     alike: dict[tuple[str, ...], list[Verdict]] = {}
-    for one in sorted(verdicts, key=lambda x: -list(Outcome).index(x.outcome)):
+    for one in sorted(verdicts, key=lambda x: -list(Survival).index(x.outcome)):
         alike.setdefault(tuple(one.lines(["?"])), []).append(one)
     for some in alike.values():
         yield from some[0].lines([one.stack for one in some])

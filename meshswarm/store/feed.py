@@ -190,7 +190,7 @@ def looked_up(delta: Delta, keys: Sequence[Key]) -> list[object | None]:
     return [row_of(view, table, key) for table, key in keys]
 
 
-class Copy:
+class WatchedCopy:
     """A watcher's copy, received in pieces: whole tables in slices, then deltas."""
 
     def __init__(self) -> None:

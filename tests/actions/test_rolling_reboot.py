@@ -9,7 +9,7 @@ from attrs import evolve
 
 from meshswarm.actions.events import ignore
 from meshswarm.actions.hosts import reboot
-from meshswarm.actions.hosts.health import Health
+from meshswarm.actions.hosts.health import ClusterHealth
 from meshswarm.errors import Conflict, WaitTimedOut
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import Availability
@@ -53,7 +53,7 @@ def test_no_further_host_goes_after_one_that_stays_away_or_installs(
         if work is not reboot.whole_health:
             return ""
         back = evolve(nodes[0], incarnation=nodes[0].incarnation + rebooted.count("a"))
-        return Health(build_view(View(), nodes=[back, *nodes[1:]], members=members), [])
+        return ClusterHealth(build_view(View(), nodes=[back, *nodes[1:]], members=members), [])
 
     with pytest.raises(WaitTimedOut, match=reason) as stop:
         reboot.reboot(hosts, ask, 0.0, ignore)
@@ -77,7 +77,7 @@ def test_a_paused_node_is_refused_before_any_host_goes():
     member = Member(id=paused.id, name="a", role=MemberRole.WORKER, public_key=b"a" * 40)
     facts = SimpleNamespace(node=member, unit="meshswarm", boot_id="", hostname="a")
     host = SimpleNamespace(name="root@a", node=member, facts=facts)
-    health = Health(build_view(View(), nodes=[paused], members=[member]), [])
+    health = ClusterHealth(build_view(View(), nodes=[paused], members=[member]), [])
 
     with pytest.raises(Conflict) as refusal:
         reboot.plan_reboot([host], health, if_needed=False)

@@ -8,7 +8,7 @@ import pytest
 
 from meshswarm.agent.volumes import folders
 from meshswarm.agent.volumes.single_files import are_idle
-from meshswarm.features.volume_transfers.agent.steps import Step
+from meshswarm.features.volume_transfers.agent.steps import TransferStep
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 
 
@@ -84,7 +84,7 @@ async def test_an_sqlite_file_needs_a_stop_and_loses_the_present_journal(live, t
         )
         data = Mock(graft=graft, check_unused=AsyncMock(), create_own=AsyncMock())
         data.folder_of = AsyncMock(side_effect=tmp_path.joinpath)
-        return Step(row, data, None, AsyncMock())
+        return TransferStep(row, data, None, AsyncMock())
 
     await (check := step(TransferPhase.CHECKING, keeps_running=True)).take()
     assert not check.keeps_running

@@ -8,7 +8,7 @@ import yaml
 from attrs import evolve
 
 from meshswarm.reports.explain.standby_losses import writes_in_words
-from meshswarm.reports.verdict import Outcome, verdict_row
+from meshswarm.reports.verdict import Survival, verdict_row
 from meshswarm.reports.verdict import Verdict as StackVerdict
 from tools.apps import claims, images
 from tools.apps.catalog import ADDED_FILE, APPS, VENDOR_FILE, lines_added
@@ -125,9 +125,9 @@ def test_a_later_move_without_loss_hides_no_loss():
 @pytest.mark.parametrize(
     ("outcome", "stack", "expected"),
     [
-        (Outcome.SURVIVES, "shop", Promise(outage_s=15, loss_s=2)),
-        (Outcome.ONCE_IN_SYNC, "shop", Promise(outage_s=None)),
-        (Outcome.SURVIVES, "other", Promise(outage_s=None)),
+        (Survival.SURVIVES, "shop", Promise(outage_s=15, loss_s=2)),
+        (Survival.ONCE_IN_SYNC, "shop", Promise(outage_s=None)),
+        (Survival.SURVIVES, "other", Promise(outage_s=None)),
     ],
 )
 def test_only_the_stacks_own_verdict_that_it_survives_is_a_promise(outcome, stack, expected):

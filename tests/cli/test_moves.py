@@ -6,7 +6,7 @@ import json
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.waiting.slots import Goal, is_reached, progress
+from meshswarm.actions.waiting.slots import WaitGoal, is_reached, progress
 from meshswarm.cli.main import main
 from meshswarm.control.services.slot_steps import belongs_on
 from meshswarm.ids import NodeId
@@ -80,7 +80,7 @@ def test_a_drain_is_waited_for_until_the_node_is_empty() -> None:
     n1 = view.node_named("n1")
     assert n1 is not None
     view = then(view, UpdateNode(node_id=n1.id, availability=Availability.DRAIN))
-    goal = Goal(empty=frozenset({n1.id}), now_ms=view.clock_ms)
+    goal = WaitGoal(empty=frozenset({n1.id}), now_ms=view.clock_ms)
     (left,) = progress(view, goal)
     assert ("web.1", "still", "n1") == (left.name, left.state, left.node)
     assert is_reached(progress(shop("n2", "n2"), goal))

@@ -8,7 +8,7 @@ from attrs import evolve
 
 from meshswarm.cli.disks import pruning
 from meshswarm.cli.disks.prune_plan import unused
-from meshswarm.cli.disks.volume_copies import Copies
+from meshswarm.cli.disks.volume_copies import ClusterVolumes
 from meshswarm.cli.volume_backups.restoring import left_on
 from meshswarm.cluster.agents.node_method import NodeCall
 from meshswarm.errors import Conflict, Denied, MeshswarmError, NotFound
@@ -180,7 +180,9 @@ def test_the_list_tells_a_missing_volume_from_a_silent_node() -> None:
     view = held(two_nodes(), "data-{{.Node.Hostname}}")
 
     def rows(stored: dict[NodeId, list[Item]]) -> list[object]:
-        return [(row["size_bytes"], row["use"]) for row in Copies(view, stored).listing().rows]
+        return [
+            (row["size_bytes"], row["use"]) for row in ClusterVolumes(view, stored).listing().rows
+        ]
 
     assert rows({}) == [(None, "unused")]
     assert rows({N1: []}) == [(None, "missing")]
@@ -189,13 +191,13 @@ def test_the_list_tells_a_missing_volume_from_a_silent_node() -> None:
 
 def test_the_list_has_paths_but_not_the_volumes_in_which_nodes_unpack_files() -> None:
     stored = {N1: [volume("meshswarm-files-n1-0123")]}
-    rows = Copies(held(two_nodes(), "/srv/db"), stored).listing().rows
+    rows = ClusterVolumes(held(two_nodes(), "/srv/db"), stored).listing().rows
     assert [(row["volumes"], row["use"]) for row in rows] == [(["/srv/db"], "unused")]
 
 
 def test_a_restored_volume_is_listed_without_a_service() -> None:
     hold = HoldVolumes(service="data", slot=RESTORED, node_id=N1, names=("data",), placed_at=0)
-    copies = Copies(then(two_nodes(), hold), {N1: [volume("data")]})
+    copies = ClusterVolumes(then(two_nodes(), hold), {N1: [volume("data")]})
     assert [(row["name"], row["service"]) for row in copies.listing().rows] == [("data", "")]
     assert [copies.document(one)["slots"] for one in copies.named("data")] == [[]]
 
@@ -236,7 +238,7 @@ def test_unnamed_volumes_that_went_with_their_service_are_not_listed() -> None:
     )
     view, kept = then(view, hold), evolve(volume("unnamed"), slot="s.1")
     for stored, use in (({}, ["unused"]), ({N1: [kept]}, ["unused"]), ({N1: []}, [])):
-        assert use == [row["use"] for row in Copies(view, stored).listing().rows]
+        assert use == [row["use"] for row in ClusterVolumes(view, stored).listing().rows]
 
 
 def test_the_original_of_a_deployed_image_stays_though_it_has_another_id() -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from meshswarm.client import connected
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.errors import Conflict, Denied
 from meshswarm.formats import codec
 from meshswarm.mesh import keys
@@ -113,7 +113,7 @@ async def test_a_host_of_an_earlier_release_joins_only_as_a_worker(tmp_path):
         leader = await cluster.leads()
 
         async def join(role):
-            token = JoinToken.new([leader.peer])
+            token = TokenContent.new([leader.peer])
             await leader.propose(token.command(role))
             request = JoinRequest(
                 token_id=token.id, secret=token.secret, name="new", address="127.0.0.1:1"

@@ -16,7 +16,7 @@ from meshswarm.client import Client, connected
 from meshswarm.cluster.agents.sessions import HEARD, REMOVAL
 from meshswarm.cluster.clients.needs import NEEDS
 from meshswarm.cluster.consensus import wire
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.errors import Denied, KeyRefused, MeshswarmError, Unavailable
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
 from meshswarm.features.entry.leader.dns import DnsKeeper
@@ -315,7 +315,7 @@ async def test_a_revoked_token_lets_nobody_in(
 ) -> None:
     async with undisturbed(tmp_path) as (_, leader):
         assert leader.endpoint is not None
-        revoked, other = (JoinToken.new([leader.peer]) for _ in range(2))
+        revoked, other = (TokenContent.new([leader.peer]) for _ in range(2))
         await propose(leader, *(one.command(NodeRole.MANAGER) for one in (revoked, other)))
         await propose(leader, RevokeJoinToken(token_id=revoked.id))
         with pytest.raises(Denied, match="no such join token: it was revoked"):
@@ -336,7 +336,7 @@ async def test_a_host_asks_the_other_managers_if_one_lacks_its_token(tmp_path, m
     monkeypatch.setattr(joining, "CALL_S", PATIENCE_S)
     async with managers(tmp_path, settings=PATIENT) as cluster:
         leader, follower = await leader_and_laggard(cluster)
-        token, pair = JoinToken.new([follower.peer, leader.peer]), keys.generate()
+        token, pair = TokenContent.new([follower.peer, leader.peer]), keys.generate()
         await leader.propose(token.command(NodeRole.WORKER))
         await until(lambda: leader.endpoint._joiners.are_admitted)
         await asyncio.to_thread(joining.ask_to_join, token, pair, "new", "", PATIENCE_S)
@@ -347,7 +347,7 @@ async def test_a_host_that_joins_without_a_quorum_is_told_so(tmp_path):
     async with managers(tmp_path, 2) as cluster:
         await cluster.leads()
         stays, lost = cluster.members
-        token = JoinToken.new([stays.peer, lost.peer])
+        token = TokenContent.new([stays.peer, lost.peer])
         await stays.propose(token.command(NodeRole.WORKER))
         await until(lambda: stays.endpoint._joiners.are_admitted)
         await lost.stop()
@@ -361,7 +361,7 @@ async def test_a_client_asks_another_manager_if_one_does_not_know_it_yet(tmp_pat
     async with managers(tmp_path) as cluster:
         leader = await cluster.leads()
         peers, pair = [member.peer for member in cluster.members], keys.generate()
-        await propose(leader, JoinToken.new(peers).command(NodeRole.WORKER))
+        await propose(leader, TokenContent.new(peers).command(NodeRole.WORKER))
         endpoints = [member.endpoint for member in cluster.members]
         await until(lambda: all(endpoint._joiners.are_admitted for endpoint in endpoints))
         async with connected(pair, name="new", managers=peers) as client:
@@ -374,7 +374,7 @@ async def test_a_client_asks_another_manager_if_one_does_not_know_it_yet(tmp_pat
                 assert (await client.read()).join_tokens
 
 
-async def join(token: JoinToken) -> None:
+async def join(token: TokenContent) -> None:
     """Ask to join, as `meshswarm node join` does."""
     request = JoinRequest(
         token_id=token.id, secret=token.secret, name="late", address="late:1", version=__version__
@@ -396,7 +396,7 @@ async def test_a_removed_node_and_a_removed_client_are_cut_off(tmp_path: Path) -
             assert not await is_denied(link, "status")
             await until(lambda: gone.issubset(leader.manager_node.driver.feed.view.members))
             # A valid token lets unknown keys connect, but not removed ones.
-            await propose(leader, JoinToken.new(peers).command(NodeRole.WORKER))
+            await propose(leader, TokenContent.new(peers).command(NodeRole.WORKER))
             await propose(leader, *(RemoveMember(member_id=one) for one in gone))
             with pytest.raises(Denied, match="the key of admin was removed"):
                 await anext(watch)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshswarm.compose.convert.project_files import Entry, EntryKind, archive_of
+from meshswarm.compose.convert.project_files import EntryKind, FolderEntry, archive_of
 from meshswarm.model.file import FileForm, FileKind, FileUse, Reload
 from meshswarm.model.volume import Mount, MountKind
 from tests.agent.assignments import assignment
@@ -11,9 +11,9 @@ from tests.docker.ground import DockerGround
 
 HTML = archive_of(
     (
-        Entry(path="css", kind=EntryKind.FOLDER),
-        Entry(path="css/a.css", kind=EntryKind.FILE),
-        Entry(path="run", kind=EntryKind.FILE, is_executable=True),
+        FolderEntry(path="css", kind=EntryKind.FOLDER),
+        FolderEntry(path="css/a.css", kind=EntryKind.FILE),
+        FolderEntry(path="run", kind=EntryKind.FILE, is_executable=True),
     ),
     {"css/a.css": b"blue\n", "run": b"#!/bin/sh\necho runs\n"},
 )
@@ -52,8 +52,8 @@ async def test_a_volume_is_filled_while_it_is_empty_and_then_left_alone(
 ) -> None:
     name = f"{ground.cluster}-data"
     entries = (
-        Entry(kind=EntryKind.FOLDER, mode=0o750, owner=(7, 8)),
-        Entry(path="a", kind=EntryKind.FILE, mode=0o640, owner=(7, 8), changed_s=99),
+        FolderEntry(kind=EntryKind.FOLDER, mode=0o750, owner=(7, 8)),
+        FolderEntry(path="a", kind=EntryKind.FILE, mode=0o640, owner=(7, 8), changed_s=99),
     )
     ground.contents = {"one": archive_of(entries, {"a": b"first\n"}, is_seed=True)}
     volume = Mount(kind=MountKind.VOLUME, source=name, target="/srv/html", no_copy=True)

@@ -13,7 +13,7 @@ from meshswarm.agent.volumes import folders
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.features.volume_transfers.agent.sending import sent, verified
-from meshswarm.features.volume_transfers.agent.steps import MOVE_LABEL, Step
+from meshswarm.features.volume_transfers.agent.steps import MOVE_LABEL, TransferStep
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.mesh.requests import Chunk
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
@@ -122,7 +122,7 @@ async def test_a_move_does_not_end_if_an_earlier_volume_was_pruned_meanwhile(
         target=NodeId("n1"),
         phase=TransferPhase.COPYING,
     )
-    step = Step(move, pair.data, AsyncMock(), AsyncMock())
+    step = TransferStep(move, pair.data, AsyncMock(), AsyncMock())
     monkeypatch.setattr(step, "_receive", receive)
     try:
         with pytest.raises(Unavailable, match=f"copy of {first} was removed"):

@@ -16,7 +16,7 @@ from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.measures import Measures
-from meshswarm.reports.verdict import Outcome, Verdict, verdict_lines, verdict_row
+from meshswarm.reports.verdict import Survival, Verdict, verdict_lines, verdict_row
 from meshswarm.store.commands import PutConfig, PutService, PutStack
 from meshswarm.store.topics.entry import ConfigureEntry
 from tests.actions.standby.test_protection import AUTO, CACHE, DB, WEB, Shop, keyed, project
@@ -292,7 +292,10 @@ def test_equal_verdicts_share_their_lines_and_the_worst_comes_first():
     world = with_db()
     world.kill(C)
     world.wait(20_000)
-    (bad,), good = judged(world), Verdict(stack="app", outcome=Outcome.SURVIVES, back_s=6, loss_s=0)
+    (bad,), good = (
+        judged(world),
+        Verdict(stack="app", outcome=Survival.SURVIVES, back_s=6, loss_s=0),
+    )
     assert [
         "shop and wiki do not survive the loss of a or b",
         "  because: the other managers are no majority, so nothing takes over; "

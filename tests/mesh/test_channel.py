@@ -13,7 +13,7 @@ from meshswarm.mesh.frames import Message, Type, decode, encode
 from meshswarm.mesh.limits import DEFAULT_LIMITS, MeshLimits
 from meshswarm.mesh.peers import EVERYONE, Lane, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request
-from meshswarm.mesh.shared_state import SharedState, Standing
+from meshswarm.mesh.shared_state import PeerStanding, SharedState
 from meshswarm.mesh.socket_reader import Sent
 from tests.mesh.meeting import eventually, peer_of
 
@@ -26,7 +26,7 @@ class Rig:
         self.state = Sent.OK
         self.sent: list[Message] = []
         self.lost = 0
-        self.standing = Standing(peer_of(keys.generate(), "peer", role))
+        self.standing = PeerStanding(peer_of(keys.generate(), "peer", role))
         self.channel = Channel(
             site, self.standing, Lane.CONTROL, self._send, on_lost=self._lose, claimed=claimed
         )

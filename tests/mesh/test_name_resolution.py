@@ -13,7 +13,7 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.links import Link
-from meshswarm.mesh.name_resolution import AddressCache, Found, Host, look_up
+from meshswarm.mesh.name_resolution import AddressCache, Host, LookupResult, look_up
 from meshswarm.mesh.peers import NODES, Lane
 from meshswarm.mesh.requests import Reply, Request
 from tests.mesh.meeting import eventually, peer_of
@@ -37,7 +37,7 @@ async def server(listen: str, pair: KeyPair = SERVER, incarnation: int = 1) -> A
         yield own.address.rpartition(":")[2]
 
 
-def client(look_up: Callable[[str], Found], file: Path | None = None) -> Endpoint:
+def client(look_up: Callable[[str], LookupResult], file: Path | None = None) -> Endpoint:
     return Endpoint(OWN, name="client", incarnation=1, look_up=look_up, addresses_file=file)
 
 
@@ -56,9 +56,9 @@ async def answers(link: Link) -> None:
 async def test_a_silent_name_server_costs_only_the_peers_that_it_should_name() -> None:
     release = threading.Event()
 
-    def silent(_: str) -> Found:
+    def silent(_: str) -> LookupResult:
         release.wait(15)
-        return Found(("127.0.0.1",))
+        return LookupResult(("127.0.0.1",))
 
     async with server("127.0.0.1:0") as port, client(silent).opened() as own:
         by_name = own.link(peer_of(SERVER, "named", address=f"n1.example:{port}"))
@@ -75,9 +75,9 @@ async def test_a_silent_name_server_costs_only_the_peers_that_it_should_name() -
 async def test_a_wait_for_a_name_is_as_long_as_its_first_lookup_or_the_time_limit() -> None:
     release = threading.Event()
 
-    def late(_: str) -> Found:
+    def late(_: str) -> LookupResult:
         release.wait(15)
-        return Found(("fd00::1",))
+        return LookupResult(("fd00::1",))
 
     async with client(late).opened() as own:
         assert await own.resolved("10.0.0.1:4747", 0) == "10.0.0.1:4747"
@@ -87,21 +87,21 @@ async def test_a_wait_for_a_name_is_as_long_as_its_first_lookup_or_the_time_limi
 
 
 async def test_a_peer_is_followed_to_its_new_address() -> None:
-    found = [Found(("127.0.0.1",))]
+    found = [LookupResult(("127.0.0.1",))]
     async with client(lambda _: found[-1]).opened() as own:
         async with server("127.0.0.1:0") as port:
             link = own.link(peer_of(SERVER, "server", address=f"n1.example:{port}"))
             await answers(link)
-        found.append(Found(("127.0.0.2",)))
+        found.append(LookupResult(("127.0.0.2",)))
         async with server(f"127.0.0.2:{port}", incarnation=2):
             await answers(link)
 
 
 async def test_the_last_address_is_kept_while_the_name_does_not_resolve() -> None:
-    found = [Found(("127.0.0.1",))]
+    found = [LookupResult(("127.0.0.1",))]
     asked = []
 
-    def resolve(host: str) -> Found:
+    def resolve(host: str) -> LookupResult:
         asked.append(host)
         return found[-1]
 
@@ -109,7 +109,7 @@ async def test_the_last_address_is_kept_while_the_name_does_not_resolve() -> Non
         async with server("127.0.0.1:0") as port:
             link = own.link(peer_of(SERVER, "server", address=f"n1.example:{port}"))
             await answers(link)
-        found.append(Found(error="Temporary failure in name resolution"))
+        found.append(LookupResult(error="Temporary failure in name resolution"))
         times = len(asked)
         await eventually(lambda: len(asked) > times)
         async with server(f"127.0.0.1:{port}", incarnation=2):
@@ -117,18 +117,18 @@ async def test_the_last_address_is_kept_while_the_name_does_not_resolve() -> Non
 
 
 async def test_a_name_with_only_an_ipv6_address_is_enough() -> None:
-    async with server("[::1]:0") as port, client(lambda _: Found(("::1",))).opened() as own:
+    async with server("[::1]:0") as port, client(lambda _: LookupResult(("::1",))).opened() as own:
         await answers(own.link(peer_of(SERVER, "server", address=f"n1.example:{port}")))
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
 async def test_a_peer_that_listens_everywhere_is_reached_by_ipv4_and_ipv6(host: str) -> None:
-    async with server("*:0") as port, client(lambda _: Found((host,))).opened() as own:
+    async with server("*:0") as port, client(lambda _: LookupResult((host,))).opened() as own:
         await answers(own.link(peer_of(SERVER, "server", address=f"n1.example:{port}")))
 
 
 async def test_each_address_of_a_name_is_tried() -> None:
-    found = Found(("127.0.0.1", "127.0.0.2", "::1"))
+    found = LookupResult(("127.0.0.1", "127.0.0.2", "::1"))
     async with server("[::1]:0") as port, client(lambda _: found).opened() as own:
         await answers(own.link(peer_of(SERVER, "server", address=f"n1.example:{port}")))
 
@@ -139,10 +139,10 @@ async def test_a_node_that_starts_while_the_name_server_is_silent_uses_what_it_k
     file = tmp_path / "new" / "addresses"
     async with server("127.0.0.1:0") as port:
         peer = peer_of(SERVER, "server", address=f"n1.example:{port}")
-        async with client(lambda _: Found(("127.0.0.1",)), file).opened() as own:
+        async with client(lambda _: LookupResult(("127.0.0.1",)), file).opened() as own:
             await answers(own.link(peer))
             await eventually(file.exists)
-        async with client(lambda _: Found(error="no answer"), file).opened() as own:
+        async with client(lambda _: LookupResult(error="no answer"), file).opened() as own:
             await answers(own.link(peer))
 
 

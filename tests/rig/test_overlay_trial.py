@@ -74,7 +74,7 @@ def rig(request, monkeypatch, tmp_path) -> Iterator[Rig]:
         yield rig
 
 
-def tried(rig: Rig) -> overlay_trial.Verdict:
+def tried(rig: Rig) -> overlay_trial.OverlayResult:
     work = partial(overlay_trial.try_overlay, own=NAMES, with_others=False, timeout_s=PATIENCE_S)
     return ask(Options(connect=connect, context=rig.scratch / "client.toml"), work)
 

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.forecast.shape import ELECTION_MS, Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.ids import NodeId
@@ -73,7 +73,7 @@ class Walk:
         """Let the next host join as a manager, or as a worker that is promoted."""
         new = self.world.strangers[0]
         named = tuple(peer for peer in self.world.shared.managers if peer.id in self.managers)
-        token = JoinToken(secret=self.rng.randbytes(SECRET_BYTES), managers=named)
+        token = TokenContent(secret=self.rng.randbytes(SECRET_BYTES), managers=named)
 
         async def change() -> None:
             role = NodeRole.WORKER if as_worker else NodeRole.MANAGER

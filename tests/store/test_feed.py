@@ -11,8 +11,8 @@ from meshswarm.ids import Index, Term
 from meshswarm.model.task import DesiredState, TaskState
 from meshswarm.store.commands import ForgetTask, PutConfig, PutService, RemoveService, SetDesired
 from meshswarm.store.feed import (
-    Copy,
     Delta,
+    WatchedCopy,
     delta_of,
     follow,
     looked_up,
@@ -128,7 +128,7 @@ def test_a_deletion_of_what_can_be_no_row_is_refused(key: tuple[str, str]) -> No
 def test_a_copy_is_handed_out_when_it_is_whole() -> None:
     before, after = view([N1], [WEB]), view([N1, node("n2")], [WEB])
     *slices, last = map(framed, view_slices(before, ALL))
-    copy = Copy()
+    copy = WatchedCopy()
     assert all(copy.take(["copy", False], part) is None for part in slices)
     assert only(before, ALL) == copy.take(["copy", True], last)
     deltas = deltas_of(after, [(Table.NODES, N1.id), (Table.NODES, node("n2").id)], ALL, 1)

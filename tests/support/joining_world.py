@@ -16,7 +16,7 @@ from attrs import evolve, frozen
 from meshswarm import __version__
 from meshswarm import settings as settings_file
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.members.rosters import MANAGERS
 from meshswarm.errors import Denied, KeyRefused, MeshswarmError, Unavailable
@@ -293,7 +293,7 @@ class JoiningWorld(World):
             clients=self._clients if host.id == "m1" else (),
         )
 
-    async def join(self, name: str, token: JoinToken) -> None:
+    async def join(self, name: str, token: TokenContent) -> None:
         """Let a host join as `meshswarm node join` does, and start its node."""
         request = JoinRequest(
             version=__version__,

@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 
 from meshswarm.model.addresses import DEFAULT_POOL
 from meshswarm.model.network import Network, Port, Protocol, Wire
-from meshswarm.network.endpoints import Endpoint, Standing
+from meshswarm.network.endpoints import Standing, TaskEndpoint
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
 from meshswarm.store.persistent_map import Map
@@ -29,7 +29,7 @@ def service(name, **fields):
 
 def task(number, on, standing=Standing.SERVING, of="web", **fields):
     usual = {"addresses": {NET: f"10.208.22.{number}"}, "ports": (HTTP,), "slot": number}
-    return Endpoint(
+    return TaskEndpoint(
         task_id=f"t{number}", service_id=of, node_id=f"n{on}", standing=standing, **usual | fields
     )
 

@@ -6,9 +6,9 @@ from meshswarm.actions.hosts.bundles import pinned
 from meshswarm.actions.hosts.facts import Facts, HostNode
 from meshswarm.actions.hosts.layout import PROGRAM, RELEASES, example_text
 from meshswarm.actions.hosts.packages import PROGRAMS
-from meshswarm.actions.hosts.steps import Goal
+from meshswarm.actions.hosts.steps import SoftwareGoal
 
-GOAL = Goal(build="0.6.0-new", unit=example_text("meshswarm.service"))
+GOAL = SoftwareGoal(build="0.6.0-new", unit=example_text("meshswarm.service"))
 OLD = f"{RELEASES}/0.6.0-old-py3.13"
 
 EMPTY = Facts(

@@ -13,7 +13,7 @@ from meshswarm.formats import codec
 from meshswarm.formats.encryption.key_file import wrapping_key
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
-from meshswarm.node.datadir import Owner
+from meshswarm.node.datadir import DirectoryOwner
 from meshswarm.raft.types import EntryKind
 from meshswarm.store.apply import advance, apply
 from meshswarm.store.view import View
@@ -44,9 +44,9 @@ def facts(release: str) -> Any:
     return json.loads((FOLDER / f"{release}.json").read_text())
 
 
-def owner_of(directory: Path) -> Owner:
+def owner_of(directory: Path) -> DirectoryOwner:
     """Return the ids of the cluster and the node to which a data directory belongs."""
-    return codec.decode((directory / "owner").read_bytes(), Owner)
+    return codec.decode((directory / "owner").read_bytes(), DirectoryOwner)
 
 
 def recovered(directory: Path, manager: Peer) -> Restored:

@@ -27,7 +27,7 @@ from meshswarm.model.standby import (
 )
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
-from meshswarm.reports.verdict import Outcome, Verdict
+from meshswarm.reports.verdict import Survival, Verdict
 from tests.support import routed
 from tests.support.builders import NOW_MS
 from tests.support.clusters_shown import DAY_S, Sketch
@@ -44,7 +44,7 @@ PART = Part(
     size_bytes=392 << 20,
 )
 
-SURVIVES = {"shop": Verdict(stack="shop", outcome=Outcome.SURVIVES, back_s=17, loss_s=4)}
+SURVIVES = {"shop": Verdict(stack="shop", outcome=Survival.SURVIVES, back_s=17, loss_s=4)}
 
 
 def shop(now_ms: int = NOW_MS, db_on: str = "garage") -> Sketch:

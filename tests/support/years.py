@@ -10,7 +10,7 @@ from typing import Self
 from attrs import evolve
 
 from meshswarm.features.alerts.decide.firing import alert_changes
-from meshswarm.features.backup.decide.snapshots import Snapshot, tidying
+from meshswarm.features.backup.decide.snapshots import RepositorySnapshot, tidying
 from meshswarm.features.entry.decide import orders
 from meshswarm.ids import ClientId, digest_id
 from meshswarm.model.autoscale import Autoscale
@@ -227,7 +227,7 @@ class Life(UncheckedWorld, pool_world.World):
             saved = evolve(part, snapshot=digest_id("snapshot", key, part.name), size_bytes=1 << 30)
             self.do(backups.RecordPart(backup=key, part=saved))
         listed = [
-            Snapshot(id=part.snapshot, series="s", backup=row.id)
+            RepositorySnapshot(id=part.snapshot, series="s", backup=row.id)
             for row in self.view.backups.values()
             for part in row.parts
         ]

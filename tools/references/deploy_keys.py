@@ -2,12 +2,12 @@
 
 from meshswarm.actions.stacks.addresses import Address
 from meshswarm.actions.stacks.report import DeployOutcome
-from meshswarm.actions.stacks.spec_changes import Change
+from meshswarm.actions.stacks.spec_changes import SpecChange
 from meshswarm.cli.stacks import ending
 from tools.references.source import fields_of, keys_of
 
 _OUTCOMES = ", ".join(f"`{one.value}`" for one in DeployOutcome)
-_CHANGE = ", ".join(f"`{key}`" for key in fields_of(Change))
+_CHANGE = ", ".join(f"`{key}`" for key in fields_of(SpecChange))
 
 SECTIONS = (
     (

@@ -1,7 +1,7 @@
 """The meanings of the keys in the JSON of `volume` and `prune`."""
 
 from meshswarm.cli.disks.prune_plan import Finding
-from meshswarm.cli.disks.volume_copies import Copies
+from meshswarm.cli.disks.volume_copies import ClusterVolumes
 from meshswarm.cli.volumes.retained_data import retained_row
 from meshswarm.cli.volumes.standby import snapshot_row
 from tools.references.source import keys_of
@@ -17,7 +17,7 @@ SECTIONS = (
     (
         "Volumes",
         "`volume ls`",
-        keys_of(Copies.row),
+        keys_of(ClusterVolumes.row),
         {
             **_PLACE,
             "name": "The slot: `SERVICE.SLOT`; the volume's name if it binds no slot",
@@ -33,7 +33,7 @@ SECTIONS = (
     (
         "Standby copy",
         "`standbys` of `volume ls`",
-        keys_of(Copies.standby),
+        keys_of(ClusterVolumes.standby),
         {
             **_PLACE,
             "node": "Node that keeps the copy",
@@ -73,7 +73,7 @@ SECTIONS = (
     (
         "Volume on a node",
         "`volume inspect`",
-        keys_of(Copies.document),
+        keys_of(ClusterVolumes.document),
         {
             **_PLACE,
             "exists": "Whether the engine has the volume; null if the node did not answer",

@@ -6,7 +6,7 @@ from enum import Enum
 from attrs import frozen
 
 from meshswarm.actions.stacks.revision_changes import Difference
-from meshswarm.actions.stacks.spec_changes import Change
+from meshswarm.actions.stacks.spec_changes import SpecChange
 from meshswarm.actions.stacks.stack_plan import PlannedService, PlannedTask, StackPlan
 from meshswarm.answers import ManagerMetrics, ManagerStatus, PeerProgress
 from meshswarm.cli.clients import commands as clients
@@ -449,7 +449,7 @@ SECTIONS = (
         fields_of(PlannedService),
         {
             "action": "`create`, `change` or `remove`",
-            "changes": f"Values that would change: {_listed(fields_of(Change))}",
+            "changes": f"Values that would change: {_listed(fields_of(SpecChange))}",
             "replaced": "Running tasks that would be replaced",
             "at_once": "How many of them at the same time; 0: all",
             "order": one_of(UpdateOrder),

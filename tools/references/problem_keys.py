@@ -4,7 +4,7 @@ from meshswarm.actions.doctor.finding import Level
 from meshswarm.cli.doctor import command as doctor
 from meshswarm.reports.problems.codes import Severity
 from meshswarm.reports.problems.problem import problem_row
-from meshswarm.reports.verdict import Outcome, caveat_row, verdict_row
+from meshswarm.reports.verdict import Survival, caveat_row, verdict_row
 from tools.references.source import keys_of
 
 _CAUSE = "`CODE/SUBJECT` of the problem that has caused it"
@@ -33,7 +33,7 @@ SECTIONS = (
         {
             "survives": "Whether the stack would [come back](verdict.md) if any one server lost "
             "its power now",
-            "outcome": ", ".join(f"`{one.value}`" for one in Outcome),
+            "outcome": ", ".join(f"`{one.value}`" for one in Survival),
             "back_s": "The longest outage in seconds; `null` unless the stack comes back",
             "loss_s": "The most seconds of writes that are lost; `null` likewise",
             "cut_loss_s": "The same if the server is cut off from the others, but runs on",

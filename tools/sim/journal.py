@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
-from meshswarm.cluster.journal.disk import DiskWatch
+from meshswarm.cluster.journal.disk import JournalDisk
 from meshswarm.cluster.journal.files import JournalWrite
 from meshswarm.cluster.journal.journal import Journal
 from meshswarm.cluster.journal.recovery import Damage, Recovered
@@ -29,7 +29,7 @@ QUICK_SHARE = 0.3
 PLENTY = 1 << 40
 
 
-class SimDiskWatch(DiskWatch):
+class SimDiskWatch(JournalDisk):
     """The facts that a manager learns about its simulated disk."""
 
     def __init__(self, directory: Path, disk: Disk, loop: EventLoop) -> None:

@@ -11,7 +11,7 @@ from attrs import evolve, field, frozen
 from meshswarm.actions.backups import enabling, restoring
 from meshswarm.actions.backups.running import views_from
 from meshswarm.actions.events import Tell, ignore, info, note, warning
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, WaitTimedOut
@@ -84,7 +84,7 @@ async def rebuild(
             "the cluster runs, but some of its data is not back", details=missing, hint=AGAIN
         )
     if whole := frozenset(one.spec.name for one in services):
-        await wait(client, Goal(whole=whole, any_revision=True), timeout_s, tell)
+        await wait(client, WaitGoal(whole=whole, any_revision=True), timeout_s, tell)
     return ended
 
 

@@ -10,7 +10,7 @@ from meshswarm.actions.backups.running import views_from
 from meshswarm.actions.events import Event, Notice, Tell, ignore, info
 from meshswarm.actions.services.names import in_project
 from meshswarm.actions.standby import snapshots
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
@@ -234,7 +234,7 @@ async def restore(
     names = {slot.rpartition(".")[0] for row in ended for slot in row.slots}
     services = filter(None, map(view.service_named, names))
     if whole := frozenset(one.spec.name for one in services if not one.spec.mode.is_job):
-        await wait(client, Goal(whole=whole, any_revision=True), timeout_s, tell)
+        await wait(client, WaitGoal(whole=whole, any_revision=True), timeout_s, tell)
     return ended
 
 

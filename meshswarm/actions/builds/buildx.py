@@ -10,7 +10,7 @@ from contextlib import suppress
 from meshswarm.actions.builds.context import exposed_paths
 from meshswarm.compose.convert.build_specs import Build
 from meshswarm.errors import Invalid, MeshswarmError
-from meshswarm.features.builds.agent.output import Step
+from meshswarm.features.builds.agent.output import BuildStep
 
 VERSION_S = 30.0
 """How long `docker buildx version` may take."""
@@ -103,7 +103,7 @@ async def run(build: Build, show: Callable[[str], None]) -> None:
             stderr=subprocess.STDOUT,
         )
     assert process.stdout is not None, "it is a pipe"
-    output = Step()
+    output = BuildStep()
     try:
         while data := await process.stdout.read(1 << 16):
             for line in output.lines(data):

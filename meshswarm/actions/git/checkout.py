@@ -21,7 +21,7 @@ from meshswarm.actions.builds.order import in_order
 from meshswarm.actions.stacks import project, project_files
 from meshswarm.actions.stacks.sops import load_opened
 from meshswarm.compose.convert.build_specs import Build
-from meshswarm.compose.convert.project_files import Entry, EntryKind, without_times
+from meshswarm.compose.convert.project_files import EntryKind, FolderEntry, without_times
 from meshswarm.compose.diagnostics import MAX_TOLD, Report
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Asked, Project, find, variables_of
@@ -94,7 +94,7 @@ class RepositoryFiles:
         with _without_place():
             return project.read(self.on_disk(path))
 
-    def look(self, path: str, limit: int) -> tuple[Entry, ...]:
+    def look(self, path: str, limit: int) -> tuple[FolderEntry, ...]:
         """List a file or folder, without times, since git stores none. Inner links stay links."""
         with _without_place():
             return without_times(project_files.look(self.on_disk(path), limit))

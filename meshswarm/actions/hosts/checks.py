@@ -8,7 +8,7 @@ from packaging.version import InvalidVersion, Version
 from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.layout import DATA, PORT, RELEASES, UNIT
 from meshswarm.actions.hosts.packages import AFTER_SNAP, SNAP, docker_package
-from meshswarm.actions.hosts.steps import Goal, missing_packages, restic_for, uses_docker
+from meshswarm.actions.hosts.steps import SoftwareGoal, missing_packages, restic_for, uses_docker
 from meshswarm.features.backup.restic import HOW_TO_INSTALL, OLDEST
 from meshswarm.network.host_routes import clash
 from meshswarm.store.versions import too_old
@@ -31,7 +31,7 @@ _KEEP_RULES = "# For reboots, add each rule from `-I` on to /etc/iptables/rules.
 _FROM_DOCKER = "Docker's own repository has it: https://docs.docker.com/engine/install/"
 
 
-def against_install(facts: Facts, goal: Goal) -> Iterator[str]:
+def against_install(facts: Facts, goal: SoftwareGoal) -> Iterator[str]:
     """Yield the reasons why the build cannot be installed on the host."""
     if facts.kernel != "Linux":
         yield f"it runs {facts.kernel}, and nodes need Linux"
@@ -56,7 +56,7 @@ def _running_version(facts: Facts) -> str:
     return build.partition("-")[0] if folder == RELEASES else ""
 
 
-def _against_programs(facts: Facts, goal: Goal) -> Iterator[str]:
+def _against_programs(facts: Facts, goal: SoftwareGoal) -> Iterator[str]:
     lacking = [] if facts.installer else missing_packages(facts)
     is_known = docker_package(facts.installer, facts.system)
     if goal.docker_on(facts) and not facts.has_docker and not is_known:
@@ -68,7 +68,7 @@ def _against_programs(facts: Facts, goal: Goal) -> Iterator[str]:
 
 
 def against_entry(
-    facts: Facts, goal: Goal, cluster_id: str | None, runtimes: Collection[str]
+    facts: Facts, goal: SoftwareGoal, cluster_id: str | None, runtimes: Collection[str]
 ) -> Iterator[str]:
     """Yield the reasons why the host cannot get a node of this cluster; None is a new cluster."""
     if facts.node is not None and facts.node.cluster_id != cluster_id:
@@ -124,7 +124,7 @@ def cautions(facts: Facts) -> Iterator[str]:
         yield "its nftables is older than 1.0, so published ports can fail: upgrade the system"
 
 
-def docker_cautions(facts: Facts, goal: Goal) -> Iterator[str]:
+def docker_cautions(facts: Facts, goal: SoftwareGoal) -> Iterator[str]:
     """Yield the troubles of Docker for `install` and `cluster upgrade`, which leave it alone
     without `--docker`. The node of the host may not need it."""
     if goal.docker or facts.is_witness:
@@ -167,7 +167,7 @@ def spare_pool(hosts: Collection[Facts]) -> str:
     return next((one for one in _SPARE_POOLS if not clash(one, routes)), "RANGE")
 
 
-def is_newer(version: str, goal: Goal) -> bool:
+def is_newer(version: str, goal: SoftwareGoal) -> bool:
     """Return whether this version, which a node has reported, is later than that of the build."""
     try:
         # A label such as `+patched` says nothing about the order.

@@ -19,7 +19,7 @@ LOOK_S = 0.3
 
 
 @frozen
-class Health:
+class ClusterHealth:
     """The nodes and members of a cluster, with the answers of its managers."""
 
     view: View
@@ -93,15 +93,15 @@ class Health:
         return {one for one, name in leader.voters.items() if name in sound}
 
 
-async def health_of(client: Client) -> Health:
+async def health_of(client: Client) -> ClusterHealth:
     """Return the cluster's health."""
-    return Health(await client.read(Table.NODES, Table.MEMBERS), await client.statuses())
+    return ClusterHealth(await client.read(Table.NODES, Table.MEMBERS), await client.statuses())
 
 
 async def until_working(
     client: Client, node: HostNode, before: Node | None, *, timeout_s: float, steady_s: float = 0.0
 ) -> None:
-    """Wait until the node has worked for `steady_s`, as `Health.trouble_of` judges it.
+    """Wait until the node has worked for `steady_s`, as `ClusterHealth.trouble_of` judges it.
 
     :raises WaitTimedOut: with the last trouble.
     """

@@ -14,11 +14,11 @@ from meshswarm.actions.hosts.build import Archives
 from meshswarm.actions.hosts.bundles import Bundle
 from meshswarm.actions.hosts.facts import Facts, HostNode
 from meshswarm.actions.hosts.shell import Passwords, Shell
-from meshswarm.actions.hosts.steps import Feed, Goal, Step, prepare
+from meshswarm.actions.hosts.steps import Feed, ScriptStep, SoftwareGoal, prepare
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
 
-Planner = Callable[[Facts], Sequence[Step]]
+Planner = Callable[[Facts], Sequence[ScriptStep]]
 
 AGAIN = "mend that, and run the same command again: it continues where it stopped"
 
@@ -54,10 +54,10 @@ class Plan:
 
 
 @frozen(kw_only=True)
-class Job:
+class HostsJob:
     """The values that all hosts of one command share."""
 
-    goal: Goal
+    goal: SoftwareGoal
     archives: Archives
     tell: Tell
 
@@ -97,7 +97,7 @@ class Host:
         script = f"set +e -- {join(addresses)}\n{_PROBE}"
         return set(self.shell.run(script, "try the addresses of the other hosts").split())
 
-    def carry_out(self, planner: Planner, job: Job, token: Callable[[], str] = str) -> None:
+    def carry_out(self, planner: Planner, job: HostsJob, token: Callable[[], str] = str) -> None:
         """Run the steps that the planner finds in the facts, and look at the host again.
 
         :raises MeshswarmError: at the first step that fails.
@@ -122,7 +122,7 @@ class Host:
                         hint=AGAIN,
                     )
 
-    def _input(self, step: Step, job: Job, token: Callable[[], str]) -> bytes:
+    def _input(self, step: ScriptStep, job: HostsJob, token: Callable[[], str]) -> bytes:
         if step.feed is Feed.WHEELS:
             return job.archives.of_wheels(self.facts)
         if isinstance(step.feed, Bundle):
@@ -130,7 +130,7 @@ class Host:
         return token().encode() if step.feed is Feed.TOKEN else step.given
 
 
-def prepare_all(hosts: Iterable[Host], job: Job) -> None:
+def prepare_all(hosts: Iterable[Host], job: HostsJob) -> None:
     """Put packages and the build on these hosts, side by side.
 
     :raises MeshswarmError: the first failure, once the hosts that have begun are done.
@@ -156,6 +156,6 @@ def repeated(hosts: Iterable[Host]) -> Iterator[tuple[Host, str]]:
             yield host, f"it is the same host as {first.name}: name each host once"
 
 
-def words_of(steps: Iterable[Step]) -> list[str]:
+def words_of(steps: Iterable[ScriptStep]) -> list[str]:
     """Return the words of these steps."""
     return [step.words for step in steps]

@@ -9,12 +9,12 @@ from attrs import evolve, frozen
 
 from meshswarm.actions.events import info
 from meshswarm.actions.hosts import checks, steps
-from meshswarm.actions.hosts.health import Health, health_of, until_working
-from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, prepare_all, refuse, words_of
+from meshswarm.actions.hosts.health import ClusterHealth, health_of, until_working
+from meshswarm.actions.hosts.host import Ask, Host, HostsJob, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import CREATING, PORT, PROGRAM, SETTINGS
 from meshswarm.actions.hosts.steps import NewMember
 from meshswarm.client import Client
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.errors import Invalid
 from meshswarm.formats.wording import count
 from meshswarm.mesh.peers import Peer, PeerRole, check_address
@@ -45,7 +45,7 @@ WITNESS_SECRETS = "a witness can read all secrets, as every manager can: guard i
 
 
 @frozen
-class Entry:
+class CheckedHosts:
     """Hosts that have passed all checks, each with its place in the cluster."""
 
     members: Mapping[Host, NewMember]
@@ -61,7 +61,7 @@ def default_managers(hosts: int) -> int:
 
 def plan_cluster(
     hosts: Sequence[Host],
-    job: Job,
+    job: HostsJob,
     *,
     name: str,
     managers: int,
@@ -71,7 +71,7 @@ def plan_cluster(
     state: bytes = b"",
     pool: str = "",
     standby: bool = False,
-) -> Entry:
+) -> CheckedHosts:
     """Check the hosts of a new cluster, of which the first `managers` become managers.
 
     `addresses` has one for each host, or none. `begun` has the ids of the clusters that this user
@@ -138,14 +138,14 @@ def _voters(hosts: Sequence[Host], managers: int) -> list[Host]:
 
 def plan_node(
     host: Host,
-    job: Job,
+    job: HostsJob,
     ask: Ask,
     *,
     cluster_id: str,
     is_manager: bool,
     addresses: Sequence[str],
     runtimes: Sequence[str],
-) -> Entry:
+) -> CheckedHosts:
     """Check one more host for a running cluster.
 
     :raises Conflict: with all obstacles.
@@ -187,7 +187,7 @@ def plan_node(
     return _with_second_server(entry, host, health) if facts.becomes_witness else entry
 
 
-def _with_second_server(entry: Entry, witness: Host, health: Health) -> Entry:
+def _with_second_server(entry: CheckedHosts, witness: Host, health: ClusterHealth) -> CheckedHosts:
     """Return the entry of a witness, with a promotion if only one server is a manager.
 
     That manager and the witness would need each other, which is worse than the manager alone.
@@ -206,7 +206,7 @@ def _with_second_server(entry: Entry, witness: Host, health: Health) -> Entry:
     return evolve(entry, plan=evolve(entry.plan, steps=planned), promotes=able[0].name)
 
 
-def _warned(entry: Entry, warning: str) -> Entry:
+def _warned(entry: CheckedHosts, warning: str) -> CheckedHosts:
     return evolve(entry, plan=evolve(entry.plan, warnings=[*entry.plan.warnings, warning]))
 
 
@@ -231,7 +231,7 @@ def _against_restore(host: Host) -> Iterator[str]:
 
 
 def _possible_addresses(
-    hosts: Sequence[Host], named: Sequence[str], health: Health | None = None
+    hosts: Sequence[Host], named: Sequence[str], health: ClusterHealth | None = None
 ) -> dict[Host, list[str]]:
     """Return the `HOST:PORT` that each host could have, the best one first."""
     if named and len(named) != len(hosts):
@@ -304,7 +304,7 @@ def _warnings(host: Host, member: NewMember, sources: Sequence[str]) -> Iterator
     yield from checks.cautions(host.facts)
 
 
-def _entry(places: Mapping[Host, NewMember], job: Job, sources: Sequence[str]) -> Entry:
+def _entry(places: Mapping[Host, NewMember], job: HostsJob, sources: Sequence[str]) -> CheckedHosts:
     members = {
         host: evolve(member, outer_address=_outer_address(host, member))
         for host, member in places.items()
@@ -318,17 +318,17 @@ def _entry(places: Mapping[Host, NewMember], job: Job, sources: Sequence[str]) -
         for host, member in members.items()
         for warning in _warnings(host, member, sources)
     ]
-    return Entry(members, Plan(steps=planned, warnings=warnings))
+    return CheckedHosts(members, Plan(steps=planned, warnings=warnings))
 
 
-def begin(entry: Entry, job: Job) -> None:
+def begin(entry: CheckedHosts, job: HostsJob) -> None:
     """Install the build on all hosts, and start the first node."""
     prepare_all([host for host in entry.members if not host.facts.is_active], job)
     first, member = next(iter(entry.members.items()))
     first.carry_out(partial(steps.enter, goal=job.goal, member=member), job)
 
 
-def context_line(entry: Entry) -> str:
+def context_line(entry: CheckedHosts) -> str:
     """Return the context of a cluster that has begun. Call `end_beginning` once it is saved."""
     script = f"{PROGRAM} context show {SETTINGS}/client.toml --line"
     return (
@@ -336,12 +336,12 @@ def context_line(entry: Entry) -> str:
     )
 
 
-def end_beginning(entry: Entry) -> None:
+def end_beginning(entry: CheckedHosts) -> None:
     """Let nobody take the cluster for one whose creation was interrupted."""
     next(iter(entry.members)).shell.run(f"rm -f {CREATING}", f"remove {CREATING}")
 
 
-def enter(host: Host, member: NewMember, job: Job, ask: Ask) -> None:
+def enter(host: Host, member: NewMember, job: HostsJob, ask: Ask) -> None:
     """Give the host a node of the cluster, and start it."""
 
     async def new_token(client: Client) -> str:
@@ -349,7 +349,7 @@ def enter(host: Host, member: NewMember, job: Job, ask: Ask) -> None:
             Peer(name=m.name, role=PeerRole.MANAGER, public_key=m.public_key, address=m.address)
             for m in await client.managers()
         ]
-        token = JoinToken.new(managers)
+        token = TokenContent.new(managers)
         role = NodeRole.MANAGER if member.is_manager else NodeRole.WORKER
         await client.propose(token.command(role, uses=1, lifetime_s=TOKEN_S))
         return token.line()
@@ -357,7 +357,7 @@ def enter(host: Host, member: NewMember, job: Job, ask: Ask) -> None:
     host.carry_out(partial(steps.enter, goal=job.goal, member=member), job, lambda: ask(new_token))
 
 
-def await_node(host: Host, job: Job, ask: Ask, timeout_s: float) -> None:
+def await_node(host: Host, job: HostsJob, ask: Ask, timeout_s: float) -> None:
     """Wait until the host's node works."""
     ask(partial(until_working, node=host.node, before=None, timeout_s=timeout_s))
     job.tell(info(f"{host.name}: {host.node.name} is ready"))

@@ -47,7 +47,7 @@ Pair = frozenset[NodeId]
 
 
 @frozen(kw_only=True)
-class Verdict:
+class OverlayResult:
     """The result of a trial."""
 
     summary: str = ""
@@ -70,7 +70,7 @@ class Verdict:
 
 async def try_overlay(
     client: Client, own: Collection[str], *, with_others: bool, timeout_s: float
-) -> Verdict:
+) -> OverlayResult:
     """Try the overlay between the nodes with the names `own`, and `with_others` also between these
     and the rest of the cluster. `timeout_s` limits the wait for nodes that cannot be asked.
 
@@ -118,7 +118,7 @@ def judge(
     answers: Answers,
     crossed: Collection[Pair],
     in_full: Collection[Pair] = (),
-) -> Verdict:
+) -> OverlayResult:
     """Judge each pair of the nodes that has one of the nodes `own`. Pure.
 
     `crossed` has the pairs between which a ping was answered, and `in_full` those between which a
@@ -127,9 +127,11 @@ def judge(
     overlay = Overlay(view)
     if len(nodes) < 2:
         obstacles = ((one.name, overlay.obstacle(one)) for one in nodes)
-        return Verdict(warnings=[f"{name} has no overlay: {why}" for name, why in obstacles if why])
+        return OverlayResult(
+            warnings=[f"{name} has no overlay: {why}" for name, why in obstacles if why]
+        )
     if said := [f"{node.name}: {why}" for node in nodes if (why := overlay.refusal(node))]:
-        return Verdict(failures=said[:MOST_NAMED], advice=_ENCRYPT)
+        return OverlayResult(failures=said[:MOST_NAMED], advice=_ENCRYPT)
     ready, warnings, failures = [], [], []
     for node in nodes:
         answer = answers.get(node.id)
@@ -146,14 +148,14 @@ def judge(
     silent = [(a, b) for a, b in pairs if frozenset({a.id, b.id}) not in crossed]
     failures += _about_silence(silent, answers)
     if failures or not pairs:
-        return Verdict(warnings=warnings, failures=failures)
+        return OverlayResult(warnings=warnings, failures=failures)
     if lost := list(_about_large_pings(pairs, answers, in_full)):
-        return Verdict(warnings=warnings, failures=lost[:MOST_NAMED], advice=_LOWER_MTU)
+        return OverlayResult(warnings=warnings, failures=lost[:MOST_NAMED], advice=_LOWER_MTU)
     warnings += _about_networks(view, [one for one in ready if one.name in own])
     if plain := [one.name for one in ready if not one.description.wire.public_key]:
         names = listed(plain, most=MOST_NAMED)
         warnings.append(f"the traffic of tasks to and from {names} is plain text: {ENCRYPTING}")
-    return Verdict(summary=_summary(ready, own, pairs), warnings=warnings)
+    return OverlayResult(summary=_summary(ready, own, pairs), warnings=warnings)
 
 
 def _left_out(node: Node, overlay: Overlay) -> str:

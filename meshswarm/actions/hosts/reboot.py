@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from meshswarm.actions.events import Tell, info
-from meshswarm.actions.hosts.health import Health
+from meshswarm.actions.hosts.health import ClusterHealth
 from meshswarm.actions.hosts.host import Ask, Host, Plan, refuse
 from meshswarm.client import Client
 from meshswarm.control.rollouts.turns import policy_of
@@ -58,12 +58,12 @@ lets root reboot all the same before version 257, and refuses since."""
 _REBOOT = "systemd-run --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot"
 
 
-async def whole_health(client: Client) -> Health:
+async def whole_health(client: Client) -> ClusterHealth:
     """Return the cluster's health, with all tables."""
-    return Health(await client.read(), await client.statuses())
+    return ClusterHealth(await client.read(), await client.statuses())
 
 
-def plan_reboot(hosts: Sequence[Host], health: Health, *, if_needed: bool) -> Plan:
+def plan_reboot(hosts: Sequence[Host], health: ClusterHealth, *, if_needed: bool) -> Plan:
     """Return the plan, with the leader last. Raises `Conflict` with all obstacles."""
     members = health.members
     strangers = (x for x in hosts if not x.facts.node or x.node.public_key not in members)
@@ -124,7 +124,7 @@ def _due_copies(view: View, row: VolumeGroup) -> int:
     return max(possible_copies(view, row), min(row.policy.copies, len(row.standbys)))
 
 
-def unrest(health: Health, before: View, rebooted: NodeId | None = None) -> Iterator[str]:
+def unrest(health: ClusterHealth, before: View, rebooted: NodeId | None = None) -> Iterator[str]:
     """Yield why no host should go now. `rebooted` must have restarted since `before`."""
     view = health.view
     for member in sorted(health.members.values(), key=lambda one: (one.id != rebooted, one.name)):
@@ -179,7 +179,7 @@ def _blocks(host: Host) -> Iterator[str]:
         yield f"{plain_line(program):.60} blocks the reboot of {host.name}; see `systemd-inhibit`"
 
 
-def _unrest_or_blocks(health: Health, before: View, host: Host) -> Iterator[str]:
+def _unrest_or_blocks(health: ClusterHealth, before: View, host: Host) -> Iterator[str]:
     yield from unrest(health, before)
     yield from _blocks(host)
 
@@ -206,11 +206,11 @@ async def _label(client: Client, node_id: NodeId, until_ms: int) -> None:
 
 def _await_calm(
     ask: Ask,
-    reasons: Callable[[Health], Iterator[str]],
+    reasons: Callable[[ClusterHealth], Iterator[str]],
     left: Sequence[Host],
     timeout_s: float,
     tell: Tell,
-) -> Health:
+) -> ClusterHealth:
     began_s = troubled_s = time.monotonic()
     told: set[str] = set()
     while True:

@@ -41,7 +41,7 @@ class Feed(Enum):
 
 
 @frozen
-class Step:
+class ScriptStep:
     """A script for root, with words for the user that continue "cannot ..."."""
 
     words: str
@@ -54,7 +54,7 @@ class Step:
 
 
 @frozen(kw_only=True)
-class Goal:
+class SoftwareGoal:
     """The software that hosts are to have."""
 
     build: str
@@ -151,7 +151,7 @@ _NO_AUTOMATIC_RESTART = r"""# Unattended upgrades would restart the nodes of sev
 $nrconf{override_rc}{qr(^meshswarm\.service$)} = 0;
 """
 
-_ENABLE_DOCKER = Step("let Docker start at each boot", "systemctl enable docker")
+_ENABLE_DOCKER = ScriptStep("let Docker start at each boot", "systemctl enable docker")
 
 
 def missing_packages(facts: Facts) -> list[str]:
@@ -177,7 +177,7 @@ def _has_old_restic(facts: Facts) -> bool:
     return bool(facts.restic_version) and facts.restic_version < OLDEST_RESTIC
 
 
-def prepare(facts: Facts, goal: Goal) -> list[Step]:
+def prepare(facts: Facts, goal: SoftwareGoal) -> list[ScriptStep]:
     """Return the steps that put packages and the build on the host. They touch no running node."""
     steps = []
     also = ", and upgrade OpenSSH to fit" if facts.installer == "dnf" else ""
@@ -185,25 +185,25 @@ def prepare(facts: Facts, goal: Goal) -> list[Step]:
         # On Debian, wireguard-tools recommends a kernel package.
         script = _install(facts, names, "--no-install-recommends")
         words = f"install the packages {', '.join(names)}{also}"
-        steps.append(Step(words, script, changes_facts=True))
+        steps.append(ScriptStep(words, script, changes_facts=True))
     docker = docker_package(facts.installer, facts.system)
     if goal.docker_on(facts) and docker and not facts.has_docker:
-        steps.append(Step(f"install the package {docker}{also}", _install(facts, [docker])))
+        steps.append(ScriptStep(f"install the package {docker}{also}", _install(facts, [docker])))
     if goal.docker_on(facts) and not facts.docker_runs:
-        steps.append(Step("start Docker", "systemctl enable --now docker"))
+        steps.append(ScriptStep("start Docker", "systemctl enable --now docker"))
     elif goal.docker_on(facts) and facts.is_docker_disabled:
         steps.append(_ENABLE_DOCKER)
     if restic := restic_for(facts):
         script = f"{_unpack_bundle(restic)}point {RESTIC_LINK} {restic.folder}/bin/restic\n"
         words = f"install restic {restic.version} as {RESTIC_LINK}"
-        steps.append(Step(words, _FUNCTIONS + script, restic))
+        steps.append(ScriptStep(words, _FUNCTIONS + script, restic))
     if goal.release not in facts.releases:
         python = pinned()["python", facts.machine]
         if python.folder not in facts.bundles:
             words = f"install Python {python.version} in {BUNDLES}"
-            steps.append(Step(words, _unpack_bundle(python, _TRUST_THE_HOST), python))
+            steps.append(ScriptStep(words, _unpack_bundle(python, _TRUST_THE_HOST), python))
         words = f"install meshswarm {goal.build} in {RELEASES}"
-        steps.append(Step(words, _unpack_release(python, goal.release), Feed.WHEELS))
+        steps.append(ScriptStep(words, _unpack_release(python, goal.release), Feed.WHEELS))
     return steps
 
 
@@ -249,7 +249,7 @@ rm -r "$folder/wheels"
     return _filled(release, filling)
 
 
-def switch(facts: Facts, goal: Goal) -> list[Step]:
+def switch(facts: Facts, goal: SoftwareGoal) -> list[ScriptStep]:
     """Return the steps that make the build the current release, and renew an installed unit."""
     release, steps = goal.release, []
     if facts.current != release or facts.link != PROGRAM:
@@ -257,9 +257,11 @@ def switch(facts: Facts, goal: Goal) -> list[Step]:
         if facts.installer == "apt":  # needrestart may come later, as Docker's package advises it
             script += f"mkdir -p {NEEDRESTART.rpartition('/')[0]}\n"
             script += f"write {NEEDRESTART} {quote(_NO_AUTOMATIC_RESTART)}\n"
-        steps.append(Step(f"make it the current release, and link {LINK}", _FUNCTIONS + script))
+        steps.append(
+            ScriptStep(f"make it the current release, and link {LINK}", _FUNCTIONS + script)
+        )
     if facts.unit and facts.unit != goal.unit_on(facts):
-        steps.append(Step(f"renew {UNIT}", _FUNCTIONS + _write_unit(facts, goal)))
+        steps.append(ScriptStep(f"renew {UNIT}", _FUNCTIONS + _write_unit(facts, goal)))
     return steps
 
 
@@ -297,11 +299,11 @@ done
 """
 
 
-def _write_unit(facts: Facts, goal: Goal) -> str:
+def _write_unit(facts: Facts, goal: SoftwareGoal) -> str:
     return f"write {UNIT} {quote(goal.unit_on(facts))}\nsystemctl daemon-reload\n"
 
 
-def restart(facts: Facts, goal: Goal) -> list[Step]:
+def restart(facts: Facts, goal: SoftwareGoal) -> list[ScriptStep]:
     """Return the step that restarts the node, unless it runs the build with its unit already."""
     release = goal.release
     if facts.running == release and facts.unit == goal.unit_on(facts):
@@ -312,10 +314,10 @@ grep -qaF {quote(f"{release}/bin/")} "/proc/$pid/cmdline" && exit
 echo 'the node runs another program: `systemctl cat meshswarm` shows which drop-in says so' >&2
 exit 1
 """
-    return [Step("restart the node; its tasks keep running", _FUNCTIONS + script)]
+    return [ScriptStep("restart the node; its tasks keep running", _FUNCTIONS + script)]
 
 
-def install(facts: Facts, goal: Goal) -> list[Step]:
+def install(facts: Facts, goal: SoftwareGoal) -> list[ScriptStep]:
     """Return all steps that install the build. A node that runs is restarted with it."""
     return [
         *prepare(facts, goal),
@@ -348,7 +350,7 @@ def uses_docker(runtimes: Collection[str]) -> bool:
     return not runtimes or "docker" in runtimes
 
 
-def enter(facts: Facts, goal: Goal, member: NewMember) -> list[Step]:
+def enter(facts: Facts, goal: SoftwareGoal, member: NewMember) -> list[ScriptStep]:
     """Return the steps that give the host a running node. Only an upgrade touches one that runs."""
     if facts.is_active:
         return []
@@ -369,21 +371,23 @@ def enter(facts: Facts, goal: Goal, member: NewMember) -> list[Step]:
         command = join([PROGRAM, "cluster", "restore", *options, "-"])
         script = f'IFS= read -r line\nMESHSWARM_BACKUP_PASSPHRASE="$line" {command} >/dev/null'
         words = f"begin the cluster from its backup {where}, at {member.address}"
-        steps.append(Step(words, f"touch {CREATING}\n{script}", given=member.state))
+        steps.append(ScriptStep(words, f"touch {CREATING}\n{script}", given=member.state))
     elif facts.node is None and member.begins:
         options += [] if member.standby else ["--no-standby"]
         command = join([PROGRAM, "cluster", "init", f"--cluster={member.begins}", *options])
         words = f"begin the cluster {member.begins} {where}, at {member.address}"
-        steps.append(Step(words, f"touch {CREATING}\n{command} >/dev/null"))
+        steps.append(ScriptStep(words, f"touch {CREATING}\n{command} >/dev/null"))
     elif facts.node is None:
         command = join([PROGRAM, "node", "join", *options, "-"])
-        steps.append(Step(f"join the cluster {where}, at {member.address}", command, Feed.TOKEN))
+        steps.append(
+            ScriptStep(f"join the cluster {where}, at {member.address}", command, Feed.TOKEN)
+        )
     steps += _set_network(facts, member)
     script = f"{_write_unit(facts, goal)}systemctl enable meshswarm\nstart start"
-    return [*steps, Step("start the node, now and at each boot", _FUNCTIONS + script)]
+    return [*steps, ScriptStep("start the node, now and at each boot", _FUNCTIONS + script)]
 
 
-def _set_network(facts: Facts, member: NewMember) -> list[Step]:
+def _set_network(facts: Facts, member: NewMember) -> list[ScriptStep]:
     """Return the step that adds `[network]` to the node's settings, if the defaults do not fit."""
     pool = "" if member.pool == DEFAULT_POOL else member.pool
     values = {key: one for key, one in (("address", member.outer_address), ("pool", pool)) if one}
@@ -394,4 +398,4 @@ def _set_network(facts: Facts, member: NewMember) -> list[Step]:
 grep -q '^.network.$' "$config" || write "$config" "$(cat "$config")"{quote(section)}
 """
     words = " and ".join(f"network.{key} to {one}" for key, one in values.items())
-    return [Step(f"set {words}", _FUNCTIONS + script)]
+    return [ScriptStep(f"set {words}", _FUNCTIONS + script)]

@@ -15,7 +15,7 @@ from meshswarm.actions.hosts.layout import (
     SETTINGS,
     UNIT,
 )
-from meshswarm.actions.hosts.steps import Step
+from meshswarm.actions.hosts.steps import ScriptStep
 from meshswarm.formats.wording import listed
 from meshswarm.store.view import View
 
@@ -90,7 +90,7 @@ def pools_left(folder: str) -> Iterator[str]:
         )
 
 
-def removal(facts: Facts, data_dir: str, clear: str) -> list[Step]:
+def removal(facts: Facts, data_dir: str, clear: str) -> list[ScriptStep]:
     """Return the steps that remove the node and the program.
 
     `clear` is the command that removes the node's containers, networks and rules. The settings go
@@ -103,19 +103,19 @@ def removal(facts: Facts, data_dir: str, clear: str) -> list[Step]:
 if systemctl is-failed --quiet meshswarm; then systemctl reset-failed meshswarm; fi
 rm -rf {UNIT}.d {UNIT}
 systemctl daemon-reload"""
-        steps.append(Step("stop the node, and remove its service", script))
+        steps.append(ScriptStep("stop the node, and remove its service", script))
     if facts.node is not None:
-        steps.append(Step("remove the node's containers, networks and rules", clear))
+        steps.append(ScriptStep("remove the node's containers, networks and rules", clear))
     # Another data directory may hold files that are not ours.
     if data_dir == DATA and (facts.node is not None or facts.has_data):
-        steps.append(Step(f"delete the node's state in {DATA}", _DELETE_STATE))
+        steps.append(ScriptStep(f"delete the node's state in {DATA}", _DELETE_STATE))
     if facts.node is not None or facts.has_key:
         config = PurePosixPath(facts.config)
         own = [*map(config.with_suffix, (".key", ".started"))]
         own += map(config.with_name, ("client.key", "client.toml"))
         script = f"rm -f {join(map(str, [*own, config]))}\n{_TIDY}"
-        steps.append(Step(f"delete the node's settings and keys in {config.parent}", script))
+        steps.append(ScriptStep(f"delete the node's settings and keys in {config.parent}", script))
     if facts.current or facts.releases or facts.bundles:
         unlink = f"rm -f {LINK}\n" if facts.link.startswith(f"{HOME}/") else ""
-        steps.append(Step(f"delete the program in {HOME}", unlink + _DELETE_PROGRAM))
+        steps.append(ScriptStep(f"delete the program in {HOME}", unlink + _DELETE_PROGRAM))
     return steps

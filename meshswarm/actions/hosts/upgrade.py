@@ -8,11 +8,11 @@ from attrs import evolve
 from meshswarm.actions.events import info
 from meshswarm.actions.hosts import checks, steps
 from meshswarm.actions.hosts.facts import Facts
-from meshswarm.actions.hosts.health import Health, health_of, until_working
-from meshswarm.actions.hosts.host import Ask, Host, Job, Plan, prepare_all, refuse, words_of
+from meshswarm.actions.hosts.health import ClusterHealth, health_of, until_working
+from meshswarm.actions.hosts.host import Ask, Host, HostsJob, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import GO_BACK
 from meshswarm.actions.hosts.lost_rights import lost_rights
-from meshswarm.actions.hosts.steps import Goal, Step
+from meshswarm.actions.hosts.steps import ScriptStep, SoftwareGoal
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.formats.wording import listed
 from meshswarm.model.member import Member, MemberRole
@@ -23,7 +23,7 @@ STEADY_S = 3.0
 """How long an upgraded node must work before the next one restarts."""
 
 
-def plan_upgrade(hosts: Sequence[Host], goal: Goal, health: Health) -> Plan:
+def plan_upgrade(hosts: Sequence[Host], goal: SoftwareGoal, health: ClusterHealth) -> Plan:
     """Check the hosts, and return their steps in the order of the upgrade.
 
     `health` must have all tables.
@@ -53,7 +53,9 @@ def plan_upgrade(hosts: Sequence[Host], goal: Goal, health: Health) -> Plan:
     )
 
 
-def _obstacles(facts: Facts, goal: Goal, health: Health, may_repair: bool) -> Iterator[str]:
+def _obstacles(
+    facts: Facts, goal: SoftwareGoal, health: ClusterHealth, may_repair: bool
+) -> Iterator[str]:
     member = health.members.get(facts.node.public_key) if facts.node else None
     if member is None:
         yield "it has no node of this cluster"
@@ -70,7 +72,7 @@ def _obstacles(facts: Facts, goal: Goal, health: Health, may_repair: bool) -> It
         yield from filter(None, [health.against_restart(member.id)])
 
 
-def _against_cut(facts: Facts, member: Member, health: Health) -> Iterator[str]:
+def _against_cut(facts: Facts, member: Member, health: ClusterHealth) -> Iterator[str]:
     """Yield a reason if the node sends plain text now, which it would refuse after the upgrade."""
     node = health.view.nodes.get(member.id)
     if node is None or facts.node is None or facts.node.allows_plain:
@@ -87,7 +89,7 @@ def _against_cut(facts: Facts, member: Member, health: Health) -> Iterator[str]:
         )
 
 
-def _warnings(hosts: Sequence[Host], health: Health) -> Iterator[str]:
+def _warnings(hosts: Sequence[Host], health: ClusterHealth) -> Iterator[str]:
     named = {_member(host, health).id for host in hosts}
     if left_out := sorted(one.name for one in health.members.values() if one.id not in named):
         yield f"these nodes are left out, unless you name their hosts: {', '.join(left_out)}"
@@ -97,25 +99,25 @@ def _warnings(hosts: Sequence[Host], health: Health) -> Iterator[str]:
         yield "the cluster is locked: run `meshswarm cluster unlock` after each manager's restart"
 
 
-def _turn(facts: Facts, goal: Goal) -> list[Step]:
+def _turn(facts: Facts, goal: SoftwareGoal) -> list[ScriptStep]:
     return [*steps.switch(facts, goal), *steps.restart(facts, goal)]
 
 
-def _member(host: Host, health: Health) -> Member:
+def _member(host: Host, health: ClusterHealth) -> Member:
     member = health.members.get(host.node.public_key)
     if member is None:
         raise Conflict("the host's node has left the cluster", where=host.name)
     return member
 
 
-def _rank(host: Host, health: Health) -> tuple[bool, bool, bool]:
+def _rank(host: Host, health: ClusterHealth) -> tuple[bool, bool, bool]:
     """Order hosts: nodes that do not work, then workers, other managers, and the leader."""
     member = _member(host, health)
     leads = health.leader is not None and health.leader.id == member.id
     return health.trouble_of(member.id) is None, member.role is MemberRole.MANAGER, leads
 
 
-def upgrade(hosts: Sequence[Host], job: Job, ask: Ask, timeout_s: float) -> None:
+def upgrade(hosts: Sequence[Host], job: HostsJob, ask: Ask, timeout_s: float) -> None:
     """Put the build on all hosts, and then restart one node after the other.
 
     :raises MeshswarmError: at the first failure. Its hint says how to go back.

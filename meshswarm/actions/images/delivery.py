@@ -49,7 +49,7 @@ class Blobs(Protocol):
 
 
 @define
-class Target:
+class ChainNode:
     """A node of the chain."""
 
     id: NodeId
@@ -83,7 +83,7 @@ class Delivery:
     ) -> None:
         self._client, self._name, self._local, self._tell = client, name, local, tell
         self.targets = [
-            Target(one, view.nodes[one].name, loads, said_s=time.monotonic())
+            ChainNode(one, view.nodes[one].name, loads, said_s=time.monotonic())
             for one, loads in chain.items()
         ]
         self._part = "a layer" if any(chain.values()) else "it"
@@ -100,7 +100,7 @@ class Delivery:
         """Return once `enough` nodes have the image, or all have ended. Raises if none has it."""
         ended = asyncio.Event()
 
-        async def follow(target: Target) -> None:
+        async def follow(target: ChainNode) -> None:
             while target.is_open:
                 await self._step(image, target, waits=True)
             ended.set()
@@ -130,7 +130,7 @@ class Delivery:
             hint=next((one.hint for one in failures.values() if one.hint), None),
         )
 
-    async def _step(self, image: Image, target: Target, *, waits: bool) -> None:
+    async def _step(self, image: Image, target: ChainNode, *, waits: bool) -> None:
         """Ask a node for its progress, and upload the blob that it waits for."""
         present = (one for one in self.targets if not one.failure and one.absent_since_s is None)
         can_upload = self._local is not None and next(present, target) is target
@@ -165,7 +165,7 @@ class Delivery:
             target.failure = error
 
     async def _upload(
-        self, local: Blobs, target: Target, link: NodeLink, blob: Blob, offset: int
+        self, local: Blobs, target: ChainNode, link: NodeLink, blob: Blob, offset: int
     ) -> None:
         """Send a blob until it ends or the node wants another offset."""
         in_flight, count = asyncio.Semaphore(IN_FLIGHT), 1
@@ -198,7 +198,7 @@ class Delivery:
         if stops:
             await asyncio.sleep(RETRY_S)  # another client may be sending the same blob
 
-    def _show(self, target: Target, text: str) -> None:
+    def _show(self, target: ChainNode, text: str) -> None:
         if text != target.said and time.monotonic() - target.said_s >= SAY_S:
             target.said, target.said_s = text, time.monotonic()
             self._tell(info(f"{self._name}: {text}"))

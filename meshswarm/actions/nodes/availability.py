@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell, ignore
 from meshswarm.actions.standby.takeovers import await_arrival
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, first_of
@@ -55,7 +55,7 @@ async def set_availability(
     record(Accepted(tuple(one for each in asked for one in each.result().effects)))
     if wait_s is not None and availability is Availability.DRAIN:
         empty = frozenset(node.id for node in nodes)
-        await wait(client, Goal(empty=empty, now_ms=now_ms()), wait_s, record)
+        await wait(client, WaitGoal(empty=empty, now_ms=now_ms()), wait_s, record)
         for row in (one for one in sorted_groups(view) if one.primary in empty):
             await await_arrival(client, row, wait_s, record)
     return record.result
@@ -88,4 +88,4 @@ async def move_tasks(
     """Move the tasks to other nodes. Unless `wait_s` is None, wait until they have moved."""
     await client.propose(MoveTasks(task_ids=tuple(ids)))
     if wait_s is not None:
-        await wait(client, Goal(moved=frozenset(ids), now_ms=now_ms()), wait_s, tell)
+        await wait(client, WaitGoal(moved=frozenset(ids), now_ms=now_ms()), wait_s, tell)

@@ -8,7 +8,7 @@ from meshswarm.actions.events import Effects, Tell, info, warn, warning
 from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.calls.status_request import ask_each
 from meshswarm.client import Client, manager_peers
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.formats.text_codes import REFUSED
@@ -49,9 +49,9 @@ async def add_member(client: Client, member: NewMember) -> None:
 
 async def create_token(
     client: Client, role: NodeRole, uses: int | None, lifetime_s: float | None
-) -> JoinToken:
+) -> TokenContent:
     """Return a new token with which hosts join."""
-    token = JoinToken.new(manager_peers(await client.managers()))
+    token = TokenContent.new(manager_peers(await client.managers()))
     await client.propose(token.command(role, uses=uses, lifetime_s=lifetime_s))
     return token
 

@@ -18,7 +18,7 @@ from meshswarm.actions.registries.resolving import TABLES, Remark, resolve_diges
 from meshswarm.client import Client
 from meshswarm.errors import Denied, Invalid, NotFound, Unavailable
 from meshswarm.model.image import short
-from meshswarm.model.registry import ASK_S, Verdict, is_tag, registries_of, registry_of
+from meshswarm.model.registry import ASK_S, AnswerKind, is_tag, registries_of, registry_of
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
@@ -27,7 +27,11 @@ from meshswarm.store.lookups.images import naming_of
 from meshswarm.store.view import Table, View
 lazy from meshswarm.agent.runtimes.docker.engine.cli_settings import credentials_for, has_login
 
-_ERRORS = {Verdict.DENIED: Denied, Verdict.UNKNOWN_IMAGE: NotFound, Verdict.NO_ANSWER: Unavailable}
+_ERRORS = {
+    AnswerKind.DENIED: Denied,
+    AnswerKind.UNKNOWN_IMAGE: NotFound,
+    AnswerKind.NO_ANSWER: Unavailable,
+}
 
 
 async def resolved_stack(
@@ -158,7 +162,7 @@ async def _hint(client: Client, tag: Unresolved) -> str:
             f"a login may raise the limit: `meshswarm registry login {registry_of(tag.image)}`; "
             "`deploy --resolve-image changed` asks less often"
         )
-    if tag.answer.verdict is not Verdict.DENIED:
+    if tag.answer.verdict is not AnswerKind.DENIED:
         return ""
     host = registry_of(tag.image)
     is_stored = await client.row(Table.REGISTRY_LOGINS, host) is not None

@@ -7,10 +7,10 @@ from meshswarm.model.node import Node
 from meshswarm.model.registry import (
     CHECK,
     CHECK_S,
+    AnswerKind,
     Credentials,
     RegistryAnswer,
     RegistryLogin,
-    Verdict,
     sealed_name,
 )
 from meshswarm.store.handlers.registries import MAX_LOGIN_BYTES
@@ -34,12 +34,12 @@ async def check_login(
     if not nodes:
         raise Unavailable(f"no node of this release has an engine to ask {host}", hint=hint)
     answer = await _tried(client, nodes[0], host, encoded, timeout_s)
-    if answer.verdict is Verdict.DENIED:
+    if answer.verdict is AnswerKind.DENIED:
         raise Denied(
             f"{host} refuses this login ({answer.message})",
             hint="check the user's name and the password; nothing was stored",
         )
-    if answer.verdict is not Verdict.ACCEPTED:
+    if answer.verdict is not AnswerKind.ACCEPTED:
         raise Unavailable(f"{nodes[0].name} could not ask {host} ({answer.message})", hint=hint)
 
 
@@ -72,7 +72,7 @@ async def _tried(
     except Denied:
         raise
     except MeshswarmError as error:
-        return RegistryAnswer(Verdict.NO_ANSWER, error.message)
+        return RegistryAnswer(AnswerKind.NO_ANSWER, error.message)
     answer: RegistryAnswer = codec.structure(reply.body, RegistryAnswer, lenient=True)
     return answer
 

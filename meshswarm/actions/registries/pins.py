@@ -6,9 +6,9 @@ from attrs import evolve, frozen
 
 from meshswarm.model.image import DIGEST, familiar, short
 from meshswarm.model.registry import (
+    AnswerKind,
     EngineCopy,
     RegistryAnswer,
-    Verdict,
     is_tag,
     registry_of,
 )
@@ -26,9 +26,9 @@ Copies = Sequence[EngineCopy | None]
 _PULL_FAILURES = (Reason.IMAGE_NOT_FOUND, Reason.PULL_FAILED)
 
 _PHRASES = {
-    Verdict.DENIED: "refuses access",
-    Verdict.UNKNOWN_IMAGE: "does not have it",
-    Verdict.NO_ANSWER: "could not be asked",
+    AnswerKind.DENIED: "refuses access",
+    AnswerKind.UNKNOWN_IMAGE: "does not have it",
+    AnswerKind.NO_ANSWER: "could not be asked",
 }
 
 
@@ -101,7 +101,7 @@ def chosen_digest(
     view must have the tasks.
     """
     held = [copy for copy in copies if copy is not None]
-    if answer.verdict is Verdict.ACCEPTED:
+    if answer.verdict is AnswerKind.ACCEPTED:
         is_current = bool(held) and all(answer.digest in copy.digests for copy in held)
         if is_current and _stays_unpinned(view, spec):
             return "", Unpinned(service=spec.name)

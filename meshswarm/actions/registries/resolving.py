@@ -25,9 +25,9 @@ from meshswarm.model.registry import (
     COPIES,
     MAX_QUESTIONS,
     RESOLVE,
+    AnswerKind,
     EngineCopy,
     RegistryAnswer,
-    Verdict,
     registry_of,
 )
 from meshswarm.model.resolve import Resolve
@@ -87,7 +87,7 @@ async def resolve_digests(
         kept = data_images.kept_digest(view, spec) if keeps else None
         if kept == "":
             kept = pins.newest_pulled(copies[spec.name])
-        if kept and answer.verdict is Verdict.ACCEPTED and answer.digest != kept:
+        if kept and answer.verdict is AnswerKind.ACCEPTED and answer.digest != kept:
             answer = evolve(answer, digest=kept)
             if (remark := KeptImage(image=str(spec.task.image))) not in warnings:
                 warnings.append(remark)
@@ -170,7 +170,7 @@ class _Survey:
                     if not answer.is_limited:
                         return answer
                 except TimeoutError:
-                    answer = RegistryAnswer(Verdict.NO_ANSWER, f"no answer within {ASK_S:g} s")
+                    answer = RegistryAnswer(AnswerKind.NO_ANSWER, f"no answer within {ASK_S:g} s")
                 self._given_up[host] = answer
         return self._given_up[host]
 
@@ -179,7 +179,7 @@ class _Survey:
         suited = self._answering(spec)
         if not suited:
             why = (f"{one.name}: {self._failures[one.id]}" for one in self._suited[spec.name])
-            return RegistryAnswer(Verdict.NO_ANSWER, next(why, "no node has an engine"))
+            return RegistryAnswer(AnswerKind.NO_ANSWER, next(why, "no node has an engine"))
         managers = [
             one
             for one in self.nodes
@@ -188,7 +188,10 @@ class _Survey:
         answers = []
         for node_id in dict.fromkeys(one.id for one in (suited[0], *managers[:1], suited[-1])):
             answer = await self._ask_through(node_id, _tag(spec))
-            if answer.verdict in (Verdict.ACCEPTED, Verdict.UNKNOWN_IMAGE) or answer.is_limited:
+            if (
+                answer.verdict in (AnswerKind.ACCEPTED, AnswerKind.UNKNOWN_IMAGE)
+                or answer.is_limited
+            ):
                 return answer
             answers.append(answer)
         return answers[0]
@@ -200,7 +203,7 @@ class _Survey:
             reply = await self._client.links[0].call(Lane.BULK, RESOLVE, body, timeout_s=2 * ASK_S)
             answer: RegistryAnswer = codec.structure(reply.body, RegistryAnswer, lenient=True)
         except MeshswarmError as error:
-            return RegistryAnswer(Verdict.NO_ANSWER, error.message)
-        if answer.verdict is Verdict.ACCEPTED and not DIGEST.fullmatch(answer.digest):
-            return RegistryAnswer(Verdict.NO_ANSWER, f"{answer.digest!r:.80} is not a SHA-256")
+            return RegistryAnswer(AnswerKind.NO_ANSWER, error.message)
+        if answer.verdict is AnswerKind.ACCEPTED and not DIGEST.fullmatch(answer.digest):
+            return RegistryAnswer(AnswerKind.NO_ANSWER, f"{answer.digest!r:.80} is not a SHA-256")
         return answer

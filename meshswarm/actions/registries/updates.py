@@ -22,7 +22,7 @@ from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.features.image_updates.decide import due_checks, due_releases
 from meshswarm.formats.wording import listed
 from meshswarm.model.backup import REHEARSE
-from meshswarm.model.registry import Verdict, registry_of
+from meshswarm.model.registry import AnswerKind, registry_of
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote
@@ -91,7 +91,7 @@ async def _check(
         tell(warning(failure.reason))
         if (
             tries > 1
-            and failure.answer.verdict is Verdict.NO_ANSWER
+            and failure.answer.verdict is AnswerKind.NO_ANSWER
             and not failure.answer.is_limited
         ):
             again.append(service)
@@ -107,7 +107,7 @@ async def _check(
 def _told(failure: pins.Unresolved) -> str:
     """Return the reason of a failed check, and how the failure ends."""
     then = f"the next check is {'tomorrow' if failure.answer.is_limited else 'within an hour'}"
-    if failure.answer.verdict is Verdict.DENIED:
+    if failure.answer.verdict is AnswerKind.DENIED:
         then = f"to renew the login: `meshswarm registry login {registry_of(failure.image)}`"
     return f"{failure.reason[:MAX_PROBLEM]}; {then}"
 

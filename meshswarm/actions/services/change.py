@@ -19,7 +19,7 @@ from meshswarm.actions.events import Accepted, Proposing, Recorder, Result, Tell
 from meshswarm.actions.host_paths import locate
 from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.actions.standby.snapshots import before_update
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict
@@ -38,7 +38,7 @@ from meshswarm.store.lookups.stack_revisions import task_after
 from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.view import Table, View
 
-ANY = Goal()
+ANY = WaitGoal()
 
 Make = Callable[[View], Command | None]
 """Makes a command from the present view, or None if there is nothing to do."""
@@ -50,7 +50,7 @@ Amend = Callable[[Client, View, list[Command]], Awaitable[list[Command]]]
 async def change(
     client: Client,
     *makes: Make,
-    goal: Goal = ANY,
+    goal: WaitGoal = ANY,
     amend: Amend | None = None,
     tables: Sequence[Table] = (),
     accepts_database_changes: bool = False,

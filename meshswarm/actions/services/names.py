@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 
-from meshswarm.actions.stacks.folder import Folder, find_folder
+from meshswarm.actions.stacks.folder import ProjectFolder, find_folder
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.model.job import Job
 from meshswarm.store.lookups.names import MIN_ID_LENGTH
@@ -14,7 +14,9 @@ TABLES = (Table.STACKS, Table.SERVICES, Table.JOBS)
 """The tables that `full_name` needs. Without the jobs, it finds only services."""
 
 
-def full_name(view: View, text: str, folder: Callable[[], Folder | None] = find_folder) -> str:
+def full_name(
+    view: View, text: str, folder: Callable[[], ProjectFolder | None] = find_folder
+) -> str:
     """Return the full name of the service or job that `text` means, with its `.SLOT` if it has one.
 
     An exact name wins. Otherwise only the stack of `folder` counts, which is by default that of the
@@ -80,7 +82,7 @@ def volume_name(view: View, text: str) -> str:
 def refuse_undeployed(
     view: View,
     names: Sequence[str],
-    folder: Callable[[], Folder | None] = find_folder,
+    folder: Callable[[], ProjectFolder | None] = find_folder,
     kind: str = "service",
 ) -> None:
     """Raise `NotFound` if the project's file has an object of this kind and name."""

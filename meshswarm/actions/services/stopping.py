@@ -6,7 +6,7 @@ from functools import partial
 from meshswarm.actions.events import Accepted, Event, Recorder, Result, Tell, ignore, warning
 from meshswarm.actions.services.change import Make, change
 from meshswarm.actions.stacks.waiting_tasks import start_ended
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S
 from meshswarm.client import Client
 from meshswarm.errors import Conflict
@@ -87,7 +87,7 @@ async def _change(
             event = Accepted(tuple(effects))
         record(event)
 
-    await change(client, *makes, goal=Goal(any_revision=True), wait_s=wait_s, tell=reword)
+    await change(client, *makes, goal=WaitGoal(any_revision=True), wait_s=wait_s, tell=reword)
     return record.result
 
 

@@ -29,7 +29,7 @@ from meshswarm.actions.services.change import Make, change
 from meshswarm.actions.services.stopping import dependencies_first
 from meshswarm.actions.stacks.prefetch import fetch_for_rollback
 from meshswarm.actions.stacks.revisions import HISTORY, secrets_in_words
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid
@@ -108,7 +108,7 @@ async def update(
         partial(edited, name, edit),
         *([partial(forced, name, edit)] if force else []),
     ]
-    goal = Goal(is_step=True, is_restart=force)
+    goal = WaitGoal(is_step=True, is_restart=force)
     await change(
         client,
         *makes,
@@ -153,7 +153,9 @@ async def scale(
         return PutService(spec=evolve(spec, replicas=replicas), version=service.version)
 
     makes = (partial(make, name, replicas) for name, replicas in counts)
-    result = await change(client, *makes, goal=Goal(any_revision=True), wait_s=wait_s, tell=tell)
+    result = await change(
+        client, *makes, goal=WaitGoal(any_revision=True), wait_s=wait_s, tell=tell
+    )
     with change_accepted():  # somebody, such as a git source, may have changed the number again
         view = await client.read(Table.SERVICES)
     for service in filter(None, map(view.service_named, dict(result.effects))):
@@ -277,7 +279,7 @@ async def resume(
         policy = found.spec.rollback if goes_back else found.spec.update
         return ResumeRollout(service_id=found.id, step=policy.step if step is None else step)
 
-    goal = Goal(is_step=step is not False)
+    goal = WaitGoal(is_step=step is not False)
     return await change(client, make, goal=goal, wait_s=wait_s, tell=tell)
 
 
@@ -293,7 +295,7 @@ async def restart(
         return RestartService(service_id=service.id)
 
     names = dependencies_first(await client.read(Table.SERVICES), names)
-    makes, goal = (partial(make, name) for name in names), Goal(is_step=True, is_restart=True)
+    makes, goal = (partial(make, name) for name in names), WaitGoal(is_step=True, is_restart=True)
     return await change(client, *makes, goal=goal, wait_s=wait_s, tell=tell)
 
 

@@ -48,7 +48,7 @@ from meshswarm.actions.stacks.waiting_tasks import try_again, with_same_tasks
 from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.actions.standby.protection import settled, with_declared
 from meshswarm.actions.standby.snapshots import before_deploy
-from meshswarm.actions.waiting.slots import Goal, is_step_done
+from meshswarm.actions.waiting.slots import WaitGoal, is_step_done
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
@@ -300,7 +300,7 @@ async def follow(client: Client, stack: Submitted, wait_s: float | None, tell: T
 
 async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Tell) -> None:
     spec, rollouts = stack.spec, (await client.read(Table.ROLLOUTS)).rollouts
-    goal = Goal(
+    goal = WaitGoal(
         paused=frozenset(key for key, one in rollouts.items() if one.phase.is_paused),
         whole=frozenset(service.name for service in spec.services),
         gone=frozenset(name for name, effect in stack.effects if effect == "removed"),

@@ -22,7 +22,7 @@ _SERVICES = re.compile(rb"^services:", re.MULTILINE)
 
 
 @frozen
-class Folder:
+class ProjectFolder:
     """A project on this host, and the name of its stack."""
 
     stack: str
@@ -51,7 +51,7 @@ def find_folder(
     files: Sequence[str] | None = None,
     name: str | None = None,
     env_files: Sequence[str] | None = None,
-) -> Folder | None:
+) -> ProjectFolder | None:
     """Return the project that `deploy` would take with these options; None outside all projects.
 
     The Compose reader is slow to import, so it is used only if the name is not plain to see.
@@ -59,7 +59,7 @@ def find_folder(
     :raises Invalid: if the project's files do not give a valid name.
     """
     if name := name or os.environ.get("COMPOSE_PROJECT_NAME"):
-        return Folder(name)
+        return ProjectFolder(name)
     try:
         here = Path.cwd()
     except FileNotFoundError:  # the working directory was deleted
@@ -69,9 +69,9 @@ def find_folder(
         if path is None:
             return None
         if name := _plain_name(path):
-            return Folder(name, path)
+            return ProjectFolder(name, path)
     project = find_project(files=files, env_files=env_files)
-    return Folder(name_of(project, read), Path(project.directory))
+    return ProjectFolder(name_of(project, read), Path(project.directory))
 
 
 def _plain_name(folder: Path) -> str | None:

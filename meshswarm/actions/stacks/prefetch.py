@@ -25,10 +25,10 @@ from meshswarm.model.node import Availability, Node, NodeRole
 from meshswarm.model.registry import (
     PREFETCH,
     PREFETCH_REPORT_S,
+    AnswerKind,
     NeededImage,
     Prefetch,
     PrefetchReport,
-    Verdict,
     images_needed,
 )
 from meshswarm.model.service import ServiceSpec
@@ -212,7 +212,7 @@ async def refuse_missing_images(client: Client, view: View, specs: Sequence[Serv
         return
     _, warnings = await resolve_digests(client, [one for one in specs if one.name in names])
     for one in (one for one in warnings if isinstance(one, Unresolved) and not one.fallback):
-        if one.answer.verdict is Verdict.UNKNOWN_IMAGE:
+        if one.answer.verdict is AnswerKind.UNKNOWN_IMAGE:
             hint = f"correct the name, or send the image: `meshswarm image push {one.image}`"
             raise MeshswarmError(f"no node can get the {one.reason}", hint=hint)
 

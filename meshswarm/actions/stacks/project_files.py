@@ -8,13 +8,13 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.compose.convert.project_files import Entry, EntryKind, Taken
+from meshswarm.compose.convert.project_files import EntryKind, FolderEntry, Taken
 from meshswarm.formats.wording import count, size
 
 _KINDS = {stat.S_IFREG: EntryKind.FILE, stat.S_IFDIR: EntryKind.FOLDER}
 
 
-def look(path: str, limit: int) -> tuple[Entry, ...]:
+def look(path: str, limit: int) -> tuple[FolderEntry, ...]:
     """List the file or folder at a path, itself first, or nothing if it is missing.
 
     If the path is a link it is followed. Links inside the folder are not.
@@ -30,7 +30,7 @@ def look(path: str, limit: int) -> tuple[Entry, ...]:
     return (itself, *islice(below, limit - 1))
 
 
-def _below(folder: Path, start: str) -> Iterator[Entry]:
+def _below(folder: Path, start: str) -> Iterator[FolderEntry]:
     with os.scandir(folder) as found:
         entries = sorted(found, key=os.DirEntry[str].__fspath__)
     for one in entries:
@@ -41,12 +41,12 @@ def _below(folder: Path, start: str) -> Iterator[Entry]:
             yield from _below(Path(one.path), f"{path}/")
 
 
-def _entry(path: str, place: Path, found: os.stat_result) -> Entry:
+def _entry(path: str, place: Path, found: os.stat_result) -> FolderEntry:
     mode = found.st_mode
     if stat.S_ISLNK(mode):
-        return Entry(path=path, kind=EntryKind.LINK, leads_to=str(place.readlink()))
+        return FolderEntry(path=path, kind=EntryKind.LINK, leads_to=str(place.readlink()))
     kind = _KINDS.get(stat.S_IFMT(mode), EntryKind.OTHER)
-    return Entry(
+    return FolderEntry(
         path=path,
         kind=kind,
         size=found.st_size if kind is EntryKind.FILE else 0,

@@ -18,7 +18,7 @@ from meshswarm.actions.events import (
     ignore,
 )
 from meshswarm.actions.stacks.addresses import Address, addresses_of
-from meshswarm.actions.stacks.spec_changes import Change, changes_of
+from meshswarm.actions.stacks.spec_changes import SpecChange, changes_of
 from meshswarm.actions.waiting.slots import SlotProgress
 from meshswarm.actions.waiting.wait import LINES_MAX
 from meshswarm.compose.load import Loaded
@@ -64,7 +64,7 @@ class ServiceReport:
     name: str
     effect: str | None = None
     """The cluster's answer, such as `updated`; None if the cluster has not accepted the stack."""
-    changes: tuple[Change, ...] = ()
+    changes: tuple[SpecChange, ...] = ()
     addresses: tuple[Address, ...] = ()
     """Where the service answers. Empty unless the deploy has waited for the stack with success."""
     reasons: tuple[str, ...] = ()
@@ -176,7 +176,7 @@ class DeployRecorder(Recorder):
             )
 
 
-def _changes(before: View, after: View, loaded: Loaded) -> dict[str, tuple[Change, ...]]:
+def _changes(before: View, after: View, loaded: Loaded) -> dict[str, tuple[SpecChange, ...]]:
     """Return the changed values of each service and job of the stack that existed before."""
     name = loaded.spec.name
     paths = {one.name: one.labels[PATH_LABEL] for one in loaded.files if PATH_LABEL in one.labels}

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.stacks.spec_changes import Change, changes_of
+from meshswarm.actions.stacks.spec_changes import SpecChange, changes_of
 from meshswarm.ids import Version
 from meshswarm.model.config import PATH_LABEL
 from meshswarm.model.job import JobSpec
@@ -20,7 +20,7 @@ class Difference:
     name: str
     verb: str
     """added, removed or changed."""
-    changes: tuple[Change, ...] = ()
+    changes: tuple[SpecChange, ...] = ()
 
 
 Part = ServiceSpec | JobSpec | frozenset[bytes]
@@ -59,7 +59,7 @@ def _unpinned(spec: ServiceSpec) -> ServiceSpec:
     return evolve(spec, task=evolve(spec.task, files=uses))
 
 
-def _changes(was: Part | None, now: Part | None, paths: dict[str, str]) -> Iterator[Change]:
+def _changes(was: Part | None, now: Part | None, paths: dict[str, str]) -> Iterator[SpecChange]:
     if isinstance(was, ServiceSpec) and isinstance(now, ServiceSpec):
         yield from changes_of(was, now, paths)
     elif isinstance(was, JobSpec) and isinstance(now, JobSpec):

@@ -13,7 +13,7 @@ from meshswarm.actions.checks.databases import upgraded_for_good
 from meshswarm.actions.events import Tell, info, note, warning
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.waiting.crash_output import last_lines
-from meshswarm.actions.waiting.slots import OUTDATED, Goal, progress, slot_name
+from meshswarm.actions.waiting.slots import OUTDATED, WaitGoal, progress, slot_name
 from meshswarm.actions.waiting.wait import TABLES, RolloutFailed, causes_in, wait
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
@@ -249,7 +249,7 @@ def _returned_secrets(left: StackRevision, back: StackRevision) -> tuple[str, ..
 
 
 async def add_rollback_hint(
-    client: Client, error: MeshswarmError, stack: str, number: int, goal: Goal | None = None
+    client: Client, error: MeshswarmError, stack: str, number: int, goal: WaitGoal | None = None
 ) -> None:
     """Add `rollback` to the hint of a deploy that failed or timed out, if it could help.
 
@@ -282,7 +282,7 @@ async def add_rollback_hint(
     error.hint = f"{look}; {way}" if look else way
 
 
-def _may_be_cause(view: View, goal: Goal, good: StackRevision) -> bool:
+def _may_be_cause(view: View, goal: WaitGoal, good: StackRevision) -> bool:
     """Return whether the changes since the good revision may be what keeps a slot from running."""
     former = {one.name: one for one in good.spec.services}
     unscaled = good.note.without_replicas
@@ -441,10 +441,10 @@ async def _last_words(client: Client, revision: StackRevision, tell: Tell) -> li
     return [*said, *(f"{slot} | {line}" for line in lines)]
 
 
-def goal_of(spec: StackSpec, left: StackSpec | None = None) -> Goal:
+def goal_of(spec: StackSpec, left: StackSpec | None = None) -> WaitGoal:
     """Return the goal of a stack's rollback. The other services of `left` must be gone."""
     names = frozenset(service.name for service in spec.services)
-    return Goal(
+    return WaitGoal(
         whole=names,
         gone=frozenset(service.name for service in left.services) - names if left else frozenset(),
         specs={service.name: service.task for service in spec.services},

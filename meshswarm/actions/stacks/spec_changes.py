@@ -35,7 +35,7 @@ _NOTHING = object()
 
 
 @frozen(kw_only=True)
-class Change:
+class SpecChange:
     """A changed value of a service. `old` and `new` are None if they may be secret."""
 
     field: str
@@ -62,7 +62,7 @@ class Change:
 
 def changes_of(
     before: ServiceSpec | JobSpec, after: ServiceSpec | JobSpec, paths: Mapping[str, str]
-) -> tuple[Change, ...]:
+) -> tuple[SpecChange, ...]:
     """Return every value that differs between two versions of a service or job.
 
     `paths` is the result of `project_paths`.
@@ -149,7 +149,7 @@ def _leaves(value: object, path: Path = ()) -> Iterator[tuple[Path, object]]:
         yield from _leaves(part, (*path, str(key)))
 
 
-def _change(path: Path, old: object, new: object) -> Change:
+def _change(path: Path, old: object, new: object) -> SpecChange:
     """Return one difference.
 
     Values of variables are not shown, because they are often passwords.
@@ -157,16 +157,16 @@ def _change(path: Path, old: object, new: object) -> Change:
     verb = "added" if old is None else "removed" if new is None else "changed"
     match path:
         case ("task", "environment", name):
-            return Change(field=f"environment {name}", verb=verb)
+            return SpecChange(field=f"environment {name}", verb=verb)
         case (first, name) if first == FILES:
-            return Change(field=name, verb=verb)
+            return SpecChange(field=name, verb=verb)
         case _ if path == JOINT:
-            return Change(field="the stack's volume group", verb="added" if new else "removed")
+            return SpecChange(field="the stack's volume group", verb="added" if new else "removed")
         case ("task", *keys) | keys:
             field, was, now = ".".join(keys), _text(old), _text(new)
             if CONFIDENTIAL.search(field):
-                return Change(field=field, verb=verb)
-            return Change(field=field, verb=verb, old=was, new=now)
+                return SpecChange(field=field, verb=verb)
+            return SpecChange(field=field, verb=verb, old=was, new=now)
 
 
 def _text(value: object) -> str:

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from attrs import Factory, frozen
 
 from meshswarm.actions.stacks.changes import project_paths, renews_certificate, renews_job_secret
-from meshswarm.actions.stacks.spec_changes import Change, changes_of
+from meshswarm.actions.stacks.spec_changes import SpecChange, changes_of
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import order_for, with_order
 from meshswarm.control.services.slots import slots_of
@@ -23,13 +23,13 @@ ACTIONS = {"created": "create", "removed": "remove"}
 
 UNCHANGED = "unchanged"
 
-DEPENDENCY = Change(field="dependency", verb="changed")
+DEPENDENCY = SpecChange(field="dependency", verb="changed")
 """The reason for the restart of a service that follows the updates of another one."""
 
-CERTIFICATE = Change(field="certificate", verb="changed")
-SECRET = Change(field="secret", verb="changed")
+CERTIFICATE = SpecChange(field="certificate", verb="changed")
+SECRET = SpecChange(field="secret", verb="changed")
 
-SOURCES = Change(field="sources of the image", verb="changed")
+SOURCES = SpecChange(field="sources of the image", verb="changed")
 """The reason for a new image whose digest only the build will tell."""
 
 
@@ -52,7 +52,7 @@ class PlannedService:
     name: str
     action: str
     """create, change or remove."""
-    changes: tuple[Change, ...] = ()
+    changes: tuple[SpecChange, ...] = ()
     replaced: int = 0
     """The number of running tasks that would be replaced."""
     at_once: int = 0

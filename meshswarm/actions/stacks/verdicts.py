@@ -12,7 +12,7 @@ from meshswarm.actions.standby.copies import copy_statuses
 from meshswarm.answers import Answer
 from meshswarm.client import Client
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.reports.verdict import Outcome, Verdict
+from meshswarm.reports.verdict import Survival, Verdict
 from meshswarm.store.commands import Command
 from meshswarm.store.view import View
 lazy from meshswarm.actions.simulation import question_of
@@ -57,4 +57,4 @@ async def verdicts_of(
         return await asyncio.to_thread(judge)
     except Exception:  # a fault of the model must neither fail a deploy nor hide the status
         log.exception("the forecast for the verdicts has failed")
-        return [Verdict(stack=one, outcome=Outcome.UNKNOWN) for one in sorted(only or view.stacks)]
+        return [Verdict(stack=one, outcome=Survival.UNKNOWN) for one in sorted(only or view.stacks)]

@@ -9,7 +9,7 @@ from attrs import evolve, frozen
 from meshswarm.actions.checks.standby import why_unfit
 from meshswarm.actions.events import Accepted, Tell, ignore, info
 from meshswarm.actions.standby.copies import copy_statuses, retained_data
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, views, wait
 from meshswarm.client import Client
 from meshswarm.control.standby.candidates import can_own, is_open, takers_of
@@ -144,7 +144,7 @@ async def _await_services(
     client: Client, view: View, row: VolumeGroup, wait_s: float | None, tell: Tell
 ) -> None:
     services = (spec for spec in members_of(view, row) if spec.name in view.service_ids)
-    goal = Goal(whole=frozenset(spec.name for spec in services), any_revision=True)
+    goal = WaitGoal(whole=frozenset(spec.name for spec in services), any_revision=True)
     await wait(client, goal, wait_s or WAIT_S, tell)
 
 

@@ -9,7 +9,7 @@ from itertools import product
 from meshswarm.actions.events import Accepted, Tell, ignore, info, warning
 from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.standby import takeovers
-from meshswarm.actions.waiting.slots import Goal
+from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import TABLES, wait
 from meshswarm.client import Client
 from meshswarm.control.volumes.host_volumes import is_lost
@@ -92,7 +92,7 @@ async def move_volume(
     start_s = START_S if detach else await _follow_within(client, move_id, volume, timeout_s, tell)
     tell(Accepted(tuple((name, "moving" if detach else "moved") for name in plan.names)))
     if plan.services and not detach:
-        await wait(client, Goal(whole=frozenset(plan.services)), start_s, tell)
+        await wait(client, WaitGoal(whole=frozenset(plan.services)), start_s, tell)
 
 
 async def _follow_within(

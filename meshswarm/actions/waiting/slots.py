@@ -49,7 +49,7 @@ explains more than the present task's message."""
 
 
 @frozen(kw_only=True)
-class Goal:
+class WaitGoal:
     """The goal of a wait: services that should run completely, and others that should be gone.
 
     Both are given by their full names.
@@ -129,7 +129,7 @@ class SlotProgress:
         return f"{self.name} {state}{times}{where}{why}"
 
 
-def progress(view: View, goal: Goal) -> tuple[SlotProgress, ...]:
+def progress(view: View, goal: WaitGoal) -> tuple[SlotProgress, ...]:
     """Return the progress of every slot that the goal includes, in order."""
     slots: list[SlotProgress] = []
     for name in sorted(goal.whole):
@@ -168,7 +168,7 @@ def is_step_done(rollout: Rollout) -> bool:
     return rollout.phase.is_paused and rollout.reason is RolloutReason.STEP_DONE
 
 
-def _to_leave(view: View, goal: Goal) -> list[Task]:
+def _to_leave(view: View, goal: WaitGoal) -> list[Task]:
     """Return the tasks that still run on nodes that should be empty, or that should have moved."""
     found = [task for node_id in sorted(goal.empty) for task in view.tasks_on(node_id)]
     rows = (view.tasks[task_id] for task_id in sorted(goal.moved) if task_id in view.tasks)
@@ -176,7 +176,7 @@ def _to_leave(view: View, goal: Goal) -> list[Task]:
     return [task for task in found if not task.status.state.is_terminal]
 
 
-def _still_on(view: View, goal: Goal, task: Task) -> SlotProgress:
+def _still_on(view: View, goal: WaitGoal, task: Task) -> SlotProgress:
     now_ms = max(goal.now_ms, view.clock_ms)
     stays = is_kept(view, task)
     return SlotProgress(
@@ -249,7 +249,7 @@ def _in_need_of(names: set[str], slots: Sequence[SlotProgress]) -> set[str]:
     return stuck
 
 
-def _rollout_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgress]:
+def _rollout_of(view: View, goal: WaitGoal, service: Service) -> Iterator[SlotProgress]:
     """Yield the service's rollout until it is in the wanted state."""
     rollout = view.rollouts.get(service.id)
     if rollout is None or goal.any_revision:
@@ -293,7 +293,7 @@ def _run_of(view: View, service: Service) -> Iterator[SlotProgress]:
         yield SlotProgress(name=name, service=name, state=run.phase.value, why=why)
 
 
-def _slots_of(view: View, goal: Goal, service: Service) -> Iterator[SlotProgress]:
+def _slots_of(view: View, goal: WaitGoal, service: Service) -> Iterator[SlotProgress]:
     """Yield the slots that the service should have, and those that still have to stop."""
     held = slots_of(view.tasks_of(service.id))
     if is_stopped(service.spec):
@@ -362,7 +362,7 @@ def _absent(
     )
 
 
-def _slot(view: View, goal: Goal, service: Service, name: str, slot: Slot) -> SlotProgress:
+def _slot(view: View, goal: WaitGoal, service: Service, name: str, slot: Slot) -> SlotProgress:
     """Return the progress of the slot's newest task.
 
     The slot is done once no other task runs there.

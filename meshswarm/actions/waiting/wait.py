@@ -10,8 +10,8 @@ from attrs import evolve
 from meshswarm.actions.events import Progress, Tell, WaitEnded, ignore
 from meshswarm.actions.waiting.crash_output import crash_error, last_lines
 from meshswarm.actions.waiting.slots import (
-    Goal,
     SlotProgress,
+    WaitGoal,
     crash_loops,
     final_causes,
     is_reached,
@@ -120,7 +120,7 @@ async def latest_of(views: AsyncGenerator[View]) -> AsyncIterator[Latest]:
         raise first_of(errors) from errors
 
 
-async def wait(client: Client, goal: Goal, timeout_s: float, tell: Tell = ignore) -> None:
+async def wait(client: Client, goal: WaitGoal, timeout_s: float, tell: Tell = ignore) -> None:
     """Report the progress, and return when the goal is reached.
 
     :raises WaitTimedOut: after `timeout_s`, with each slot that is missing and the reason.
@@ -173,7 +173,7 @@ def change_accepted() -> Iterator[None]:
         raise
 
 
-async def _ending(client: Client, view: View, goal: Goal, tell: Tell) -> MeshswarmError | None:
+async def _ending(client: Client, view: View, goal: WaitGoal, tell: Tell) -> MeshswarmError | None:
     """Return the reason why waiting longer makes no sense, with the last lines of a failed task."""
     for name in sorted(goal.whole):
         ended = ending(view, evolve(goal, whole=frozenset({name})))
@@ -240,7 +240,7 @@ def _detail(slot: SlotProgress) -> str:
     return f"{slot.name} runs again since a moment ago, after {failures}{last}"
 
 
-def ending(view: View, goal: Goal) -> MeshswarmError | None:
+def ending(view: View, goal: WaitGoal) -> MeshswarmError | None:
     """Return the reason why waiting longer for this goal makes no sense, or None.
 
     A rollback is waited for first. If the rollback cannot complete, it is reported like any paused

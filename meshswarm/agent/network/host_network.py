@@ -28,7 +28,7 @@ from meshswarm.model.network import Wire, about_closed_port
 from meshswarm.network import open_requests
 from meshswarm.network.dead_ends import closed, passed_on
 from meshswarm.network.devices import WIRE
-from meshswarm.network.endpoints import Endpoint
+from meshswarm.network.endpoints import TaskEndpoint
 from meshswarm.network.ingress import Ingress, PortKey, dialing_of, ingresses_of
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.served import Asker, Served
@@ -208,12 +208,12 @@ class HostNetwork:
         for (port, protocol), reason in self._taken.items():
             yield about_closed_port(port, protocol, owners.get((port, protocol), "names"), reason)
 
-    async def open_requests(self, task: Endpoint) -> int:
+    async def open_requests(self, task: TaskEndpoint) -> int:
         """Return how many requests a task of this node is answering. Raises `OSError`."""
         namespace = await self._thread.run(self._kernel.containers.borrow, task.task_id)
         return await self._looks.run(self._count_requests, task, namespace)
 
-    def _count_requests(self, task: Endpoint, namespace: int | None) -> int:
+    def _count_requests(self, task: TaskEndpoint, namespace: int | None) -> int:
         listing, oldest_ms = partial(programs.run, *open_requests.COMMAND), self._settings.drain_ms
         if namespace is None:
             return open_requests.open_requests(listing(), task.host_ports.values(), oldest_ms)

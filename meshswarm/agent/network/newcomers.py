@@ -16,7 +16,7 @@ from meshswarm.agent.network.containers import Namespace, all_pids, processes_of
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.task_record import Held
 from meshswarm.ids import TaskId
-from meshswarm.network.endpoints import Endpoint
+from meshswarm.network.endpoints import TaskEndpoint
 from meshswarm.network.served import ENGINES_RESOLVER
 
 LOOK_S, LOOKS = 0.005, 200
@@ -62,7 +62,7 @@ class Newcomers:
             self._by_id = {key: one for key, one in self._by_id.items() if key != container}
             self._on_change()
 
-    def found(self, tasks: Mapping[TaskId, Endpoint]) -> dict[str, str]:
+    def found(self, tasks: Mapping[TaskId, TaskEndpoint]) -> dict[str, str]:
         """Return the ids of the containers that have a namespace, by each of their addresses."""
         ids: dict[str, str] = {}
         for container, one in self._by_id.items():

@@ -41,7 +41,7 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.network.attachment import attached
 from meshswarm.network.devices import VXLAN_PORT
-from meshswarm.network.endpoints import Endpoint, Standing, chosen
+from meshswarm.network.endpoints import Standing, TaskEndpoint, chosen
 from meshswarm.network.link_health import symptoms_of
 from meshswarm.network.outlook import Outlook
 from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
@@ -313,7 +313,7 @@ class Traffic:
         inside = (Standing.SERVING, Standing.SILENT, Standing.STARTING)
         return task is None or task.standing not in inside
 
-    async def _await_answers(self, task: Endpoint, route: ServiceRoute) -> None:
+    async def _await_answers(self, task: TaskEndpoint, route: ServiceRoute) -> None:
         if route.name == ENTRY:
             await wait_at_most(WAITING_S, self._while_waiting())
         try:
@@ -331,7 +331,7 @@ class Traffic:
         while self.has_waiting():  # noqa: ASYNC110 -- nothing tells when the last one has left
             await asyncio.sleep(DRAIN_LOOK_S)
 
-    async def _is_in_use(self, task: Endpoint, route: ServiceRoute) -> bool:
+    async def _is_in_use(self, task: TaskEndpoint, route: ServiceRoute) -> bool:
         """Return whether the task has open requests, or a service that is held for it has.
 
         The connections of a database say little: a worker may wait on one for ever.

@@ -13,41 +13,41 @@ MAX_LINE = 8 * 1024
 
 
 @frozen
-class Found:
+class CheckResult:
     """The result of a check, with the task's answer."""
 
     is_well: bool
     output: str
 
 
-async def get(check: HttpCheck, host: str, port: int, timeout_s: float) -> Found:
+async def get(check: HttpCheck, host: str, port: int, timeout_s: float) -> CheckResult:
     """Send a GET request. The body is not read, and redirects are not followed."""
     try:
         async with asyncio.timeout(timeout_s):
             line = await _status_line(check, host, port)
     except TimeoutError:
-        return Found(False, f"no answer from {host}:{port} within {timeout_s:g} s")
+        return CheckResult(False, f"no answer from {host}:{port} within {timeout_s:g} s")
     except (OSError, asyncio.LimitOverrunError, ValueError) as error:
-        return Found(False, f"{host}:{port}: {_words(error)}")
+        return CheckResult(False, f"{host}:{port}: {_words(error)}")
     version, _, rest = line.partition(b" ")
     code = rest[:3]
     if not version.startswith(b"HTTP/") or not code.isdigit():
-        return Found(False, f"{host}:{port} does not answer in HTTP: {line[:40]!r}")
+        return CheckResult(False, f"{host}:{port} does not answer in HTTP: {line[:40]!r}")
     is_well = check.status_low <= int(code) <= check.status_high
-    return Found(is_well, f"{check.path} answers {rest.decode(errors='replace').strip()}")
+    return CheckResult(is_well, f"{check.path} answers {rest.decode(errors='replace').strip()}")
 
 
-async def connect(host: str, port: int, timeout_s: float) -> Found:
+async def connect(host: str, port: int, timeout_s: float) -> CheckResult:
     """Open a connection and close it."""
     try:
         async with asyncio.timeout(timeout_s):
             _, writer = await asyncio.open_connection(host, port)
     except TimeoutError:
-        return Found(False, f"{host}:{port} accepts no connection within {timeout_s:g} s")
+        return CheckResult(False, f"{host}:{port} accepts no connection within {timeout_s:g} s")
     except OSError as error:
-        return Found(False, f"{host}:{port}: {_words(error)}")
+        return CheckResult(False, f"{host}:{port}: {_words(error)}")
     writer.transport.abort()
-    return Found(True, "")
+    return CheckResult(True, "")
 
 
 async def _status_line(check: HttpCheck, host: str, port: int) -> bytes:

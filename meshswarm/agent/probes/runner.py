@@ -13,7 +13,7 @@ from attrs import define
 from meshswarm.agent.part_restarts import in_words, keep_up
 from meshswarm.agent.probes import checks as probe_checks
 from meshswarm.agent.probes import verdicts as probes
-from meshswarm.agent.probes.checks import Found
+from meshswarm.agent.probes.checks import CheckResult
 from meshswarm.agent.probes.listeners import listeners_of
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
 from meshswarm.agent.runtimes.procfs import PROC
@@ -148,7 +148,7 @@ class ProbeRunner:
             probing.probed = probed
             self._say(probing.record.task_id, probed)
 
-    async def _found(self, record: TaskRecord, kind: ProbeKind, probe: Probe) -> Found | None:
+    async def _found(self, record: TaskRecord, kind: ProbeKind, probe: Probe) -> CheckResult | None:
         """Return the result of one check.
 
         An unexpected error of the agent never fails a liveness probe, which would kill the task.
@@ -157,7 +157,7 @@ class ProbeRunner:
             return await self._check(record, probe)
         except Exception as error:
             log.exception("cannot check task=%s probe=%s", record.task_id, kind.value)
-            return None if kind is ProbeKind.LIVENESS else Found(False, in_words(error))
+            return None if kind is ProbeKind.LIVENESS else CheckResult(False, in_words(error))
 
     def _reached(self, record: TaskRecord, held: Held) -> Held:
         """Return the task whose address leads to this one.
@@ -166,7 +166,7 @@ class ProbeRunner:
         """
         return self._runtimes[held.runtime].board.look(record.network_owner) or held
 
-    async def _check(self, record: TaskRecord, probe: Probe) -> Found | None:
+    async def _check(self, record: TaskRecord, probe: Probe) -> CheckResult | None:
         """Carry out one check. Return None if it could not be made for a reason outside the
         task."""
         task_id, held = record.task_id, record.held
@@ -179,7 +179,7 @@ class ProbeRunner:
                         runtime = self._runtimes[held.runtime]
                         done = await runtime.execute(task_id, argv, probe.timeout_s)
                     said = done.output if done.output.strip() else f"exit code {done.code}"
-                    return Found(done.code == 0, said)
+                    return CheckResult(done.code == 0, said)
                 case HttpCheck() as check:
                     host, port = probes.address_of(self._reached(record, held), check.port)
                     async with self._connections:
@@ -189,8 +189,8 @@ class ProbeRunner:
                     async with self._connections:
                         return await probe_checks.connect(host, port, probe.timeout_s)
         except Unavailable as error:
-            return Found(False, error.message)
+            return CheckResult(False, error.message)
         except RuntimeFailure as failure:
             if failure.reason is Reason.RUNTIME_UNAVAILABLE:
                 return None
-            return Found(False, failure.message)
+            return CheckResult(False, failure.message)

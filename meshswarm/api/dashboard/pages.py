@@ -11,7 +11,7 @@ from meshswarm.api.dashboard.drawing import Kind, Subject
 from meshswarm.api.dashboard.lists.choice import LISTS
 from meshswarm.api.dashboard.live import Dashboard
 from meshswarm.api.dashboard.models.overview import Filter
-from meshswarm.api.dashboard.models.services import Condition
+from meshswarm.api.dashboard.models.services import ServiceCondition
 from meshswarm.api.dashboard.rendering import Handler, page, with_error_page
 from meshswarm.api.dashboard.stream import event_stream
 from meshswarm.api.exchange import backend_of
@@ -63,8 +63,10 @@ def _subject(request: Request, kind: Kind) -> Subject:
         name, replica = value_of(request, "name"), value_of(request, "replica")
         return Subject(kind=kind, access=access, name=name, replica=replica)
     show, number = value_of(request, "show"), value_of(request, "page") or "1"
-    if show and show not in tuple(Condition):
-        raise Invalid(f"there is no filter {show!r}", hint=f"use one of {', '.join(Condition)}")
+    if show and show not in tuple(ServiceCondition):
+        raise Invalid(
+            f"there is no filter {show!r}", hint=f"use one of {', '.join(ServiceCondition)}"
+        )
     if not (number.isascii() and number.isdigit() and int(number) > 0):
         raise Invalid(f"{number!r} is not the number of a page")
     stack, text = value_of(request, "stack"), value_of(request, "q")

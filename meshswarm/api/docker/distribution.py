@@ -15,11 +15,11 @@ from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, NotFound
 from meshswarm.formats import codec
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.image import DIGEST, MANIFEST_TYPE, familiar
-from meshswarm.model.registry import ASK_S, RESOLVE, RegistryAnswer, Verdict, is_tag, registry_of
+from meshswarm.model.registry import ASK_S, RESOLVE, AnswerKind, RegistryAnswer, is_tag, registry_of
 from meshswarm.store.lookups.images import engine_nodes, image_named
 from meshswarm.store.view import View
 
-_ERRORS = {Verdict.DENIED: Denied, Verdict.UNKNOWN_IMAGE: NotFound}
+_ERRORS = {AnswerKind.DENIED: Denied, AnswerKind.UNKNOWN_IMAGE: NotFound}
 
 
 async def inspect_distribution(request: Request) -> Response:
@@ -56,7 +56,7 @@ async def _resolved(client: Client, view: View, tag: str) -> str:
     body = {"node": nodes[0].id, "image": familiar(tag)}
     answered = await client.links[0].call(Lane.BULK, RESOLVE, body, timeout_s=2 * ASK_S)
     answer: RegistryAnswer = codec.structure(answered.body, RegistryAnswer, lenient=True)
-    if answer.verdict is not Verdict.ACCEPTED:
+    if answer.verdict is not AnswerKind.ACCEPTED:
         raise _ERRORS.get(answer.verdict, MeshswarmError)(f"image {tag}: {answer.message}")
     return answer.digest
 

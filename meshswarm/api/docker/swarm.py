@@ -26,7 +26,7 @@ from meshswarm.api.docker.swarm_json import (
 )
 from meshswarm.api.exchange import backend_of
 from meshswarm.cluster.keys.data_protection import LOCK, UNLOCK_KEY_BYTES, key_id_of
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.errors import Conflict, Invalid, Unavailable
 from meshswarm.formats.pasted_line import UNLOCK_KEY, encode
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
@@ -72,7 +72,7 @@ def _token_line(backend: Backend, view: View, role: NodeRole) -> str:
                 for m in sorted(members.managers(view), key=lambda one: (one.since_ms, one.name))
                 if m.address
             ]
-            line = evolve(JoinToken.new(managers), secret=secret).line()
+            line = evolve(TokenContent.new(managers), secret=secret).line()
             return line if managers else NO_ADDRESS
     return NO_TOKEN
 
@@ -149,7 +149,7 @@ async def _put(
     client = client_for(request, CHANGING_THE_SWARM)
     shown, commands = [token for token in row.tokens if token.role not in roles], []
     for role in roles:
-        token = JoinToken.new(())
+        token = TokenContent.new(())
         kept = await backend_of(request).manager.encryption.seal(SEALED_TOKEN, token.secret)
         shown.append(ShownToken(id=token.id, role=role, sealed=kept.sealed, key_id=kept.key_id))
         commands.append(token.command(role))

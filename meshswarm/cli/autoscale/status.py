@@ -6,7 +6,7 @@ from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.client import Client
 from meshswarm.features.autoscale.decide.limits import is_active, limits_at
 from meshswarm.features.autoscale.decide.needs import Need, whole
-from meshswarm.features.autoscale.decide.rule import STATUS, Status, Verdict
+from meshswarm.features.autoscale.decide.rule import STATUS, ScalingDecision, Status
 from meshswarm.formats import codec
 from meshswarm.formats.wording import span
 from meshswarm.ids import ServiceId
@@ -20,7 +20,7 @@ from meshswarm.reports.wording import instant
 NO_LOOK = "the leader has not looked at the service yet"
 
 
-async def verdicts_of(client: Client, ids: Sequence[ServiceId]) -> dict[ServiceId, Verdict]:
+async def verdicts_of(client: Client, ids: Sequence[ServiceId]) -> dict[ServiceId, ScalingDecision]:
     """Return the leader's last verdict on each of these services that it has looked at."""
     reply = await client.call(Lane.DATA, STATUS, list(ids), repeatable=True)
     statuses = codec.decode(whole_of(reply), list[Status], lenient=True)
@@ -30,7 +30,7 @@ async def verdicts_of(client: Client, ids: Sequence[ServiceId]) -> dict[ServiceI
 def document(
     service: Service,
     setting: Autoscale,
-    verdict: Verdict | None,
+    verdict: ScalingDecision | None,
     steps: Sequence[Step],
     now_ms: int,
 ) -> Row:
@@ -71,13 +71,13 @@ def step_row(step: Step) -> Row:
     }
 
 
-def _needs(setting: Autoscale, verdict: Verdict | None) -> Sequence[Need]:
+def _needs(setting: Autoscale, verdict: ScalingDecision | None) -> Sequence[Need]:
     if verdict is not None:
         return verdict.needs
     return [Need(metric=one.metric, target=one.value) for one in setting.targets]
 
 
-def targets(setting: Autoscale, verdict: Verdict | None) -> Listing:
+def targets(setting: Autoscale, verdict: ScalingDecision | None) -> Listing:
     """List the targets. Measures and targets are those of one replica."""
 
     def shown(row: Row, key: str) -> str | None:
@@ -99,7 +99,7 @@ def targets(setting: Autoscale, verdict: Verdict | None) -> Listing:
 
 
 def headline(
-    service: Service, setting: Autoscale, verdict: Verdict | None, now_ms: int
+    service: Service, setting: Autoscale, verdict: ScalingDecision | None, now_ms: int
 ) -> Iterator[str]:
     """Yield the numbers of replicas, and why the service waits."""
     low, high = limits_at(setting, now_ms)

@@ -34,7 +34,7 @@ from meshswarm.contexts import named
 from meshswarm.contexts.files import named_contexts, named_folder
 from meshswarm.contexts.line import context_in
 from meshswarm.errors import Conflict
-from meshswarm.features.backup.keys import Secret
+from meshswarm.features.backup.keys import BackupSecret
 from meshswarm.formats.wording import count, span, utc_time
 from meshswarm.model.backup_messages import Repository
 from meshswarm.pacing import wall_clock
@@ -51,7 +51,7 @@ class Rebuilder:
     ) -> None:
         self._options, self._chosen, self._is_dated = options, chosen, until_ms is not None
         self._saved = asyncio.run(saved_state(repository, until_ms))
-        file, secret = io.BytesIO(self._saved.file), Secret.passphrase(repository.password)
+        file, secret = io.BytesIO(self._saved.file), BackupSecret.passphrase(repository.password)
         self._reader, self._slices, self._view = read_with(file, secret)
         self._name = self._reader.contents.cluster_name or "meshswarm"
         self._backup = self._saved.backup

@@ -24,7 +24,7 @@ from meshswarm.store.view import View
 from meshswarm.store.view_encoding import view_of_slices
 lazy from meshswarm.client import Client
 lazy from meshswarm.features.backup.file import BackupReader, BackupWriter, Contents, Ending
-lazy from meshswarm.features.backup.keys import Keys, Lock, Secret, new_keys
+lazy from meshswarm.features.backup.keys import BackupSecret, Keys, Lock, new_keys
 
 
 def backup(
@@ -118,7 +118,7 @@ def read(
     return read_with(data, secret_of(passphrase_file, key_file, is_new=False))
 
 
-def read_with(data: BinaryIO, secret: Secret) -> tuple[BackupReader, list[bytes], View]:
+def read_with(data: BinaryIO, secret: BackupSecret) -> tuple[BackupReader, list[bytes], View]:
     """Read and check all of a backup, as `read` does, with a secret that is known already."""
     try:
         reader = BackupReader(data, secret)

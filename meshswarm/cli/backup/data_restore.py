@@ -141,7 +141,7 @@ async def _naming_replaced(
     await name()
 
 
-def _with_file(view: View, choice: Choice, file: files.Archive) -> Choice:
+def _with_file(view: View, choice: Choice, file: files.VolumeArchive) -> Choice:
     """Return the choice with the file as its copy. The file stands for one of the volumes."""
     living = [one for one in with_paths(view, choice)[0] if one.node_id]
     meant = [one for one in living if one.name == file.note.volume] or living
@@ -161,7 +161,7 @@ def _with_file(view: View, choice: Choice, file: files.Archive) -> Choice:
 
 @asynccontextmanager
 async def _uploaded(
-    client: Client, view: View, row: Restore, file: files.Archive
+    client: Client, view: View, row: Restore, file: files.VolumeArchive
 ) -> AsyncIterator[list[Restore]]:
     """Send the file to the restore's node, and yield the restore that takes it from there."""
     assert row.origin is not None, "a file has an origin"

@@ -8,7 +8,11 @@ from typing import Annotated
 import typer
 
 from meshswarm.errors import Denied, Invalid, NotFound
-lazy from meshswarm.features.backup.keys import KEY_FILE_BYTES_MAX, PASSPHRASE_BYTES_MAX, Secret
+lazy from meshswarm.features.backup.keys import (
+    KEY_FILE_BYTES_MAX,
+    PASSPHRASE_BYTES_MAX,
+    BackupSecret,
+)
 
 VARIABLE = "MESHSWARM_BACKUP_PASSPHRASE"
 
@@ -31,7 +35,7 @@ KeyFile = Annotated[
 ]
 
 
-def secret_of(passphrase_file: Path | None, key_file: Path | None, *, is_new: bool) -> Secret:
+def secret_of(passphrase_file: Path | None, key_file: Path | None, *, is_new: bool) -> BackupSecret:
     """Return the passphrase or key that opens the backup. With `is_new`, a passphrase is asked for
     twice.
 
@@ -42,18 +46,18 @@ def secret_of(passphrase_file: Path | None, key_file: Path | None, *, is_new: bo
     if passphrase_file is not None and key_file is not None:
         raise typer.BadParameter("choose one of them", param_hint="--passphrase-file, --key-file")
     if key_file is not None:
-        return Secret.key_file(content_of(key_file, KEY_FILE_BYTES_MAX + 1))
+        return BackupSecret.key_file(content_of(key_file, KEY_FILE_BYTES_MAX + 1))
     if passphrase_file is not None:
         line, *_ = content_of(passphrase_file, PASSPHRASE_BYTES_MAX + 2).splitlines() or [b""]
-        return Secret.passphrase(line)
+        return BackupSecret.passphrase(line)
     if VARIABLE in os.environ:
-        return Secret.passphrase(os.fsencode(os.environ[VARIABLE]))
+        return BackupSecret.passphrase(os.fsencode(os.environ[VARIABLE]))
     if not _has_terminal():
         raise Invalid(
             "a backup needs a passphrase, and there is no terminal to ask for one",
             hint=f"--passphrase-file FILE, or the variable {VARIABLE}",
         )
-    return Secret.passphrase(_asked(is_new=is_new))
+    return BackupSecret.passphrase(_asked(is_new=is_new))
 
 
 def content_of(path: Path, most: int) -> bytes:

@@ -16,7 +16,7 @@ from meshswarm.cli.terminal.pasted_argument import payload_of
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.contexts import named as named_contexts
 from meshswarm.contexts.files import (
-    Found,
+    FoundContext,
     choice,
     choose,
     current,
@@ -197,7 +197,7 @@ def show_(
 
     Example: `meshswarm context show prod --line`
     """
-    shown = _used(ctx) if context is None else Found(context, file_named(context))
+    shown = _used(ctx) if context is None else FoundContext(context, file_named(context))
     file = existing(shown.file)
     if line:
         whole = portable(file)
@@ -211,7 +211,7 @@ def show_(
     show_document(options_of(ctx, output), row_of(shown.name, file, shown))
 
 
-def row_of(name: str, file: Path, used: Found | None) -> Row:
+def row_of(name: str, file: Path, used: FoundContext | None) -> Row:
     """Return a context for programs. `used` is the context that commands use."""
     is_used = used is not None and file == used.file
     row: dict[str, object] = {
@@ -251,7 +251,7 @@ def _managers(row: Row) -> list[dict[str, str]]:
     return managers
 
 
-def _used(ctx: typer.Context) -> Found:
+def _used(ctx: typer.Context) -> FoundContext:
     """Return the context that a command would use with these options.
 
     :raises NotFound: if there is none.
@@ -263,4 +263,4 @@ def _used(ctx: typer.Context) -> Found:
     source = root.get_parameter_source("context")
     is_variable = source is not None and source.name == "ENVIRONMENT"
     why = f"named by {VARIABLE}" if is_variable else "named by `--context`"
-    return Found(named, file_named(named), why)
+    return FoundContext(named, file_named(named), why)

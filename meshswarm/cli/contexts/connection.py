@@ -9,7 +9,7 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options
 from meshswarm.contexts.files import (
     DEV,
-    Found,
+    FoundContext,
     built_in_contexts,
     choice,
     current,
@@ -25,7 +25,7 @@ lazy from meshswarm.contexts.line import context_in
 lazy from meshswarm.settings import ClusterSection
 
 
-def say_which(found: Found) -> None:
+def say_which(found: FoundContext) -> None:
     """Say which cluster is used, if the user may mean another one."""
     if "_MESHSWARM_COMPLETE" in os.environ:
         return

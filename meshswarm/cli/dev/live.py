@@ -18,7 +18,7 @@ lazy from rich.console import Group, RenderableType
 lazy from rich.live import Live
 lazy from rich.text import Text
 
-from meshswarm.actions.waiting.slots import Goal, progress
+from meshswarm.actions.waiting.slots import WaitGoal, progress
 from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.answers import leader_of
 from meshswarm.cli.terminal import rows
@@ -97,7 +97,7 @@ class Screen:
 
     def changed(self) -> None:
         """Show an event for every node, slot and leader that has changed since the last call."""
-        goal = Goal(whole=frozenset(self.view.service_ids))
+        goal = WaitGoal(whole=frozenset(self.view.service_ids))
         present = {f"slot {slot.name}": str(slot) for slot in progress(self.view, goal)}
         for node in self.view.sorted_nodes():
             why = f": {node.message}" if node.message else ""

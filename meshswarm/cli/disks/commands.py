@@ -12,7 +12,7 @@ from meshswarm.actions.volumes.survey import Survey, chosen_nodes, remove, surve
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.disks import pruning
 from meshswarm.cli.disks.prune_plan import REMOVED, Finding, listing
-from meshswarm.cli.disks.volume_copies import Copies, Copy
+from meshswarm.cli.disks.volume_copies import ClusterVolumes, VolumeCopy
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Format, Output, options_of
@@ -86,7 +86,9 @@ class Lister:
             if self._held is None and self._sizes_within_s:
                 _say_unmeasured(view, answers)
             self._answers, self._held, self._asked_s = answers, view.held_volumes, time.monotonic()
-        return Copies(view, self._answers.items, await copy_statuses(client, view)).listing()
+        return ClusterVolumes(
+            view, self._answers.items, await copy_statuses(client, view)
+        ).listing()
 
 
 def _say_unmeasured(view: View, answers: Survey) -> None:
@@ -106,7 +108,7 @@ async def inspected(
     view = await client.read(*TABLES)
     answers = await survey(client, chosen_nodes(view, nodes), _KINDS, sizes_within_s)
     answers.warn(say_notice)
-    copies = Copies(view, answers.items)
+    copies = ClusterVolumes(view, answers.items)
     names = [in_project(view, one, set(copies.names())) for one in names]
     return [copies.document(one) for name in names for one in _find(view, copies, name, nodes)]
 
@@ -123,7 +125,7 @@ async def remove_named(
     view = await client.read(*TABLES, Table.STACKS)
     answers = await survey(client, chosen_nodes(view, nodes, to_act=True), _KINDS, 0)
     answers.warn(say_notice)
-    copies, needs, planned = Copies(view, answers.items), Needs(view), []
+    copies, needs, planned = ClusterVolumes(view, answers.items), Needs(view), []
     for name in dict.fromkeys(in_project(view, one, set(copies.names())) for one in names):
         refuse_path(name)
         found = _find(view, copies, name, nodes)
@@ -147,7 +149,9 @@ async def remove_named(
         done.append(Finding(node=node, item=item, size_bytes=item.size_bytes, effect=REMOVED))
 
 
-def _find(view: View, copies: Copies, name: str, nodes: Sequence[str] | None) -> list[Copy]:
+def _find(
+    view: View, copies: ClusterVolumes, name: str, nodes: Sequence[str] | None
+) -> list[VolumeCopy]:
     """Return the volumes of this name on these nodes, or on all; raise `NotFound` for none."""
     ids = {node.id for node in chosen_nodes(view, nodes)}
     if found := [copy for copy in copies.named(name) if not nodes or copy.node_id in ids]:

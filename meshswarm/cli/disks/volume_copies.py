@@ -30,7 +30,7 @@ Stored = Mapping[NodeId, Sequence[Item]]
 
 
 @define
-class Copy:
+class VolumeCopy:
     """A named volume of the cluster on one node."""
 
     name: str
@@ -40,17 +40,17 @@ class Copy:
     slots: list[HeldVolumes] = Factory(list)
 
 
-class Copies:
+class ClusterVolumes:
     """The cluster's volumes: those that tasks have used, and those that its nodes created."""
 
     def __init__(self, view: View, stored: Stored, statuses: Statuses | None = None) -> None:
         self._statuses = statuses or {}
         self._view, self._stored, self._needs = view, stored, Needs(view)
-        self._copies: dict[tuple[str, NodeId], Copy] = {}
+        self._copies: dict[tuple[str, NodeId], VolumeCopy] = {}
         for held in sorted(view.held_volumes.values(), key=_order):
             for name, node_id in places_of(held).items():
                 key = engine_name(view, node_id, name), node_id
-                self._copies.setdefault(key, Copy(*key)).slots.append(held)
+                self._copies.setdefault(key, VolumeCopy(*key)).slots.append(held)
         shown = {"", *(held.unnamed_of for held in view.held_volumes.values())}
         for node_id, items in stored.items():
             for item in items:
@@ -58,9 +58,9 @@ class Copies:
                 is_users = item.is_own and (is_left or not item.slot)
                 is_users &= not item.id.startswith(FILES_VOLUME)
                 if (key := (item.id, node_id)) in self._copies or is_users:
-                    self._copies.setdefault(key, Copy(*key)).item = item
+                    self._copies.setdefault(key, VolumeCopy(*key)).item = item
 
-    def named(self, name: str) -> list[Copy]:
+    def named(self, name: str) -> list[VolumeCopy]:
         """Return the volumes of this name, by the names of their nodes."""
         return self._sorted(copy for copy in self._copies.values() if copy.name == name)
 
@@ -68,7 +68,7 @@ class Copies:
         """Return the names of all volumes."""
         return sorted({name for name, _ in self._copies})
 
-    def document(self, copy: Copy) -> Row:
+    def document(self, copy: VolumeCopy) -> Row:
         """Return everything that is known of a volume on a node."""
         view, item = self._view, copy.item
         is_asked = copy.node_id in self._stored and not is_path(copy.name)
@@ -186,7 +186,7 @@ class Copies:
         now = under_way(self._view, found, found.takeover)
         return f"takeover waits: {now}" if now.alert else f"takeover under way; {said}"
 
-    def _use_of(self, copy: Copy) -> str:
+    def _use_of(self, copy: VolumeCopy) -> str:
         if is_path(copy.name):
             return self._use_of_path(copy)
         holders = copy.item.holders if copy.item else ()
@@ -199,7 +199,7 @@ class Copies:
             return "missing"
         return "needed" if self._needs.of_volume(copy.name) else "unused"
 
-    def _use_of_path(self, copy: Copy) -> str:
+    def _use_of_path(self, copy: VolumeCopy) -> str:
         view, node_id = self._view, copy.node_id
         live = (view.spec_of(task).task for task in view.tasks_on(node_id) if task.is_live)
         if any(path_of(mount) == copy.name for spec in live for mount in spec.mounts):
@@ -234,7 +234,7 @@ class Copies:
             else node.state.value
         )
 
-    def _sorted(self, copies: Iterable[Copy]) -> list[Copy]:
+    def _sorted(self, copies: Iterable[VolumeCopy]) -> list[VolumeCopy]:
         return sorted(copies, key=lambda one: (one.name, node_name(self._view, one.node_id)))
 
 

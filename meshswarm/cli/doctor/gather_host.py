@@ -34,7 +34,7 @@ from meshswarm.agent.host_facts import addresses_towards
 from meshswarm.agent.runtimes.process.cgroup import MOUNT, is_version_2
 from meshswarm.errors import MeshswarmError
 from meshswarm.mesh import keys
-from meshswarm.mesh.name_resolution import Found, look_up
+from meshswarm.mesh.name_resolution import LookupResult, look_up
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeRole
 from meshswarm.model.service import RuntimeKind
@@ -69,7 +69,7 @@ def gather_host(
     settings_file: Path | None,
     environment: Mapping[str, str],
     *,
-    look_up: Callable[[str], Found] = look_up,
+    look_up: Callable[[str], LookupResult] = look_up,
     limit_s: float = ANSWER_S,
 ) -> HostFacts:
     """Return the facts about this host, and about its node if there is a settings file."""
@@ -221,7 +221,7 @@ def disk_facts(directory: Path, writes: int) -> DiskFacts:
     return DiskFacts(directory=directory, **measured)
 
 
-def peer_facts(peer: Peer, node: NodeFacts, look_up: Callable[[str], Found]) -> PeerFacts:
+def peer_facts(peer: Peer, node: NodeFacts, look_up: Callable[[str], LookupResult]) -> PeerFacts:
     """Resolve a manager's name, and connect to its port unless it is this node."""
     address = peer.address or ""
     host, _, port = address.rpartition(":")

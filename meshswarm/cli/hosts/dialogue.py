@@ -10,21 +10,21 @@ from typing import Annotated
 import typer
 
 from meshswarm.actions.hosts.build import Archives, this_build
-from meshswarm.actions.hosts.host import Host, Job, Plan, refuse, repeated
+from meshswarm.actions.hosts.host import Host, HostsJob, Plan, refuse, repeated
 from meshswarm.actions.hosts.layout import example_text
 from meshswarm.actions.hosts.shell import Passwords, over_ssh
-from meshswarm.actions.hosts.steps import Goal
+from meshswarm.actions.hosts.steps import SoftwareGoal
 from meshswarm.cli.terminal.messages import agrees, say, say_notice, say_wrapped
 from meshswarm.cli.terminal.options import Seconds, seconds_of
 from meshswarm.errors import Denied, Invalid, MeshswarmError
 from meshswarm.model.addresses import DEFAULT_POOL, check_pool
 
 
-def new_job(wheels: Path | None, *, docker: bool) -> Job:
+def new_job(wheels: Path | None, *, docker: bool) -> HostsJob:
     """Return the job that brings this build to hosts."""
     build = this_build()
-    goal = Goal(build=build.name, unit=example_text("meshswarm.service"), docker=docker)
-    return Job(goal=goal, archives=Archives(build, wheels), tell=say_notice)
+    goal = SoftwareGoal(build=build.name, unit=example_text("meshswarm.service"), docker=docker)
+    return HostsJob(goal=goal, archives=Archives(build, wheels), tell=say_notice)
 
 
 def ask_password(host: str) -> str:

@@ -7,9 +7,9 @@ from pathlib import Path
 from attrs import evolve, field, frozen
 
 from meshswarm.actions.hosts import joining, known, reboot, upgrade
-from meshswarm.actions.hosts.health import Health, health_of
-from meshswarm.actions.hosts.host import Ask, Host, Job
-from meshswarm.actions.hosts.overlay_trial import Verdict, try_overlay
+from meshswarm.actions.hosts.health import ClusterHealth, health_of
+from meshswarm.actions.hosts.host import Ask, Host, HostsJob
+from meshswarm.actions.hosts.overlay_trial import OverlayResult, try_overlay
 from meshswarm.actions.nodes.members import set_role
 from meshswarm.cli.contexts.connection import ask, cluster_used
 from meshswarm.cli.hosts.dialogue import agree, new_job, opened
@@ -66,11 +66,11 @@ def create_cluster(
 def form_cluster(
     options: Options,
     hosts: Sequence[Host],
-    job: Job,
+    job: HostsJob,
     name: str,
     managers: int | None,
     chosen: Choices,
-) -> Verdict | None:
+) -> OverlayResult | None:
     """Do the work of `create_cluster` on hosts that are open.
 
     Return the verdict on the overlay, which the caller must check; None after a dry run.
@@ -117,11 +117,13 @@ def form_cluster(
     return _tried(hosts, asking, chosen, with_others=False)
 
 
-def _tried(hosts: Sequence[Host], asking: Ask, chosen: Choices, *, with_others: bool) -> Verdict:
+def _tried(
+    hosts: Sequence[Host], asking: Ask, chosen: Choices, *, with_others: bool
+) -> OverlayResult:
     """Try the overlay of these hosts, and print all of the verdict but its failures."""
     own = [host.node.name for host in hosts if not host.node.is_witness]
     if not own:
-        return Verdict()
+        return OverlayResult()
     if with_others or len(own) > 1:
         say("try the overlay between the hosts")
     work = partial(try_overlay, own=own, with_others=with_others, timeout_s=chosen.timeout_s)
@@ -199,7 +201,7 @@ def reboot_cluster(
             reboot.reboot(due, asking, chosen.timeout_s, say_notice)
 
 
-def _known_hosts(cluster_id: str, health: Health, command: str) -> list[str]:
+def _known_hosts(cluster_id: str, health: ClusterHealth, command: str) -> list[str]:
     names = {member.name for member in health.members.values()}
     if found := [to for name, to in known.load(cluster_id).hosts.items() if name in names]:
         return found
@@ -209,7 +211,7 @@ def _known_hosts(cluster_id: str, health: Health, command: str) -> list[str]:
     )
 
 
-def _health(cluster_id: str, hosts: Sequence[Host], chosen: Choices, asking: Ask) -> Health:
+def _health(cluster_id: str, hosts: Sequence[Host], chosen: Choices, asking: Ask) -> ClusterHealth:
     """Return the cluster's health. If only a tunnel through these hosts gets it, keep using one."""
     before = known.load(cluster_id)
     own = [one for one in hosts if one.facts.node and one.facts.node.cluster_id == cluster_id]

@@ -9,7 +9,7 @@ from meshswarm.actions.logs.choice import services_of, services_with_logs
 from meshswarm.actions.logs.kept import find_kept_logs
 from meshswarm.actions.logs.read import TABLES
 from meshswarm.actions.services.names import full_name
-from meshswarm.actions.stacks.folder import Folder
+from meshswarm.actions.stacks.folder import ProjectFolder
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.logs.stream import (
     LogFollow,
@@ -92,7 +92,7 @@ async def _meant(client: Client, view: View, text: str) -> str:
         raise kept.explained(error) from None
 
 
-async def _stack_of(client: Client, view: View, folder: Folder) -> str:
+async def _stack_of(client: Client, view: View, folder: ProjectFolder) -> str:
     """Return the folder's stack, also a removed one whose logs the nodes keep."""
     try:
         return stack_of(view, folder)

@@ -13,7 +13,7 @@ from attrs import evolve, frozen
 from meshswarm.cli.nodes import node_home
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cluster.members.first_tokens import save
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.contexts.files import SYSTEM_CONTEXT, user_context
 from meshswarm.contexts.new_cluster import NewNode, listen_address, write_cluster
 from meshswarm.errors import Conflict, Invalid
@@ -220,7 +220,7 @@ def add_first_tokens(place: Place, address: str, cluster: str) -> None:
     """Keep tokens for the first start of a new cluster's first node, and print how to use them."""
     public_key = keys.load(place.key).public
     own = Peer(name=place.name, role=PeerRole.MANAGER, public_key=public_key, address=address)
-    tokens = {role: JoinToken.new([own]) for role in NodeRole}
+    tokens = {role: TokenContent.new([own]) for role in NodeRole}
     save(
         load_settings(place.config, {}).node.data_dir,
         [token.command(role, lifetime_s=FIRST_TOKENS_S) for role, token in tokens.items()],

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from meshswarm.actions.services.names import TABLES, full_name, volume_name
-from meshswarm.actions.stacks.folder import Folder, find_folder
+from meshswarm.actions.stacks.folder import ProjectFolder, find_folder
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.complete import complete_service, complete_stack
 from meshswarm.cli.terminal.messages import say
@@ -53,7 +53,7 @@ Grace = Annotated[
 ]
 
 
-def folder_of(project: str | None = None) -> Folder:
+def folder_of(project: str | None = None) -> ProjectFolder:
     """Return the named project, or that of the working directory. Raise a usage error for none."""
     if project == "":  # as from a variable that a script has not set
         raise typer.BadParameter("the name is empty", param_hint="--project-name")
@@ -64,7 +64,7 @@ def folder_of(project: str | None = None) -> Folder:
     return folder
 
 
-def stack_of(view: View, folder: Folder) -> str:
+def stack_of(view: View, folder: ProjectFolder) -> str:
     """Return the folder's stack, which must exist and must not run another folder's project."""
     if folder.stack not in view.stacks:
         hint = "`meshswarm up -d` deploys a project; `meshswarm ls` lists the stacks"

@@ -17,7 +17,7 @@ lazy from rich.text import Text
 from meshswarm.actions.events import Accepted, Event, Notice, Progress, Tell, WaitEnded
 from meshswarm.actions.waiting import wait as waiting
 from meshswarm.actions.waiting.lines import Lines, services_of
-from meshswarm.actions.waiting.slots import Goal, SlotProgress
+from meshswarm.actions.waiting.slots import SlotProgress, WaitGoal
 from meshswarm.actions.waiting.wait import LINES_MAX
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.messages import say
@@ -86,7 +86,7 @@ def act(
         raise typer.Exit(130) from None
 
 
-async def wait(client: Client, options: Options, goal: Goal, timeout_s: float) -> None:
+async def wait(client: Client, options: Options, goal: WaitGoal, timeout_s: float) -> None:
     """Show the progress until the goal is reached. Raises the errors of `actions.waiting.wait`."""
     with printing(options) as tell:
         await waiting.wait(client, goal, timeout_s, tell)

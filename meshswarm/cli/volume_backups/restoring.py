@@ -45,7 +45,7 @@ STATE_MAGIC = b"meshbak"
 
 
 @frozen
-class Archive:
+class VolumeArchive:
     """An open file with the data of a volume: a backup with its checksum, or a plain tar."""
 
     file: BinaryIO
@@ -83,12 +83,12 @@ class Archive:
             raise Invalid(f"{self.name} is damaged: the archive breaks off") from error
 
 
-def _archive_in(file: BinaryIO, name: str, *, may_be_part: bool = False) -> Archive:
+def _archive_in(file: BinaryIO, name: str, *, may_be_part: bool = False) -> VolumeArchive:
     """Read the beginning of a file. Raises `Invalid` unless it has the data of a volume."""
     head = b""
     while len(head) < 8 * HEAD_BYTES and (more := file.read(PIECE_BYTES)):
         head += more
-    archive, first = Archive(file, head, name), None
+    archive, first = VolumeArchive(file, head, name), None
     if not archive.is_plain:
         return archive
     if head.startswith(STATE_MAGIC):
@@ -105,7 +105,7 @@ def _archive_in(file: BinaryIO, name: str, *, may_be_part: bool = False) -> Arch
 
 
 @contextmanager
-def archive_at(source: str, *, may_be_part: bool = False) -> Iterator[Archive]:
+def archive_at(source: str, *, may_be_part: bool = False) -> Iterator[VolumeArchive]:
     """Yield this file, or standard input. With `may_be_part`, it need not have a whole volume."""
     with _checked(source, may_be_part=may_be_part) as file:
         with _reading(source):

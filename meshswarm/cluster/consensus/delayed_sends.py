@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from meshswarm.ids import Index
-from meshswarm.raft.types import News
+from meshswarm.raft.types import PeerNews
 
 NOTICE_S = 0.005
 """How long news waits. News that comes while older news waits may wait up to twice as long."""
@@ -23,15 +23,16 @@ class Clock(Protocol):
 
 
 class DelayedSends:
-    """Calls `tell` with a leader's news (`raft.types.News`), shortly after it was first seen."""
+    """Calls `tell` with a leader's news (`raft.types.PeerNews`), shortly after it was first
+    seen."""
 
-    def __init__(self, tell: Callable[[News], None], clock: Clock) -> None:
+    def __init__(self, tell: Callable[[PeerNews], None], clock: Clock) -> None:
         self._tell = tell
         self._clock = clock
-        self._waiting: News | None = None
-        self._newest = News(Index(0), Index(0), 0)
+        self._waiting: PeerNews | None = None
+        self._newest = PeerNews(Index(0), Index(0), 0)
 
-    def look(self, news: News) -> None:
+    def look(self, news: PeerNews) -> None:
         """Note the present news."""
         if news != self._newest:
             self._newest = news

@@ -20,10 +20,10 @@ from meshswarm import __version__
 from meshswarm.cluster.consensus.divergence_note import must_not_run, write_note
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.state_hash import (
+    Agreement,
     Comparison,
     Fingerprint,
     Kind,
-    Verdict,
     state_fingerprint,
 )
 from meshswarm.errors import Unavailable
@@ -132,7 +132,7 @@ class Divergence:
         if verdict.is_mine_wrong:
             self._stop(verdict.index)
 
-    def _cry(self, peer: NodeId, kind: Kind, verdict: Verdict) -> None:
+    def _cry(self, peer: NodeId, kind: Kind, verdict: Agreement) -> None:
         log.error(
             "the managers' states differ kind=%s index=%d here=%s there=%s: %s",
             kind.value,

@@ -31,7 +31,7 @@ from meshswarm.ids import ClusterId, Index, NodeId, Term
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import InstallSnapshot, Message
 from meshswarm.raft.ready import Ready
-from meshswarm.raft.types import ConfChange, Entry, EntryKind, News, Snapshot
+from meshswarm.raft.types import ConfChange, Entry, EntryKind, PeerNews, Snapshot
 from meshswarm.store.apply import Applied
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.view import Key, Table, View
@@ -252,7 +252,7 @@ class Driver:
             elif not self._send(message):
                 self.core.unreachable(message.to)
 
-    def _catch_up(self, news: News) -> None:
+    def _catch_up(self, news: PeerNews) -> None:
         if self.core.catch_up(news):
             self._pump()
 

@@ -7,7 +7,7 @@ disk stalled, and a follower's line shows for how long the leader was silent the
 import logging
 from collections.abc import Callable
 
-from meshswarm.cluster.journal.disk import DiskWatch
+from meshswarm.cluster.journal.disk import JournalDisk
 from meshswarm.cluster.metrics import Delays
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.ids import NodeId
@@ -22,7 +22,7 @@ class ElectionNotes:
     """Collects the evidence. Times are seconds of the event loop's clock `now`."""
 
     def __init__(
-        self, disk: DiskWatch, settings: ClusterSettings, now: Callable[[], float]
+        self, disk: JournalDisk, settings: ClusterSettings, now: Callable[[], float]
     ) -> None:
         self._disk, self._now = disk, now
         self._covered_s = TIMEOUTS_COVERED * settings.election_timeout_ms / 1_000

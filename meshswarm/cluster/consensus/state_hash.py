@@ -165,7 +165,7 @@ def _order(key: Key) -> tuple[str, str]:
 
 
 @frozen(kw_only=True)
-class Verdict:
+class Agreement:
     """The result of comparing fingerprints of one kind at one index, as far as they have
     arrived."""
 
@@ -188,7 +188,7 @@ class Comparison:
 
     def add(
         self, node: NodeId, fingerprint: Fingerprint, voters: Collection[NodeId]
-    ) -> Verdict | None:
+    ) -> Agreement | None:
         """Add a fingerprint. Returns a verdict if this manager's own fingerprint can be
         compared."""
         place = fingerprint.kind, fingerprint.index
@@ -204,12 +204,12 @@ class Comparison:
 
 def _judged(
     me: NodeId, index: Index, digests: Mapping[NodeId, bytes], voters: Collection[NodeId]
-) -> Verdict:
+) -> Agreement:
     majority = len(voters) // 2 + 1
     votes = [digests[voter] for voter in voters if voter in digests]
     won = next((digest for digest in votes if votes.count(digest) >= majority), None)
     others = digests.keys() - {me}
-    return Verdict(
+    return Agreement(
         index=index,
         differing=frozenset(node for node in others if digests[node] != digests[me]),
         agreeing=frozenset(node for node in others if digests[node] == digests[me]),

@@ -87,7 +87,7 @@ class Working:
         self.since_s = None
 
 
-class DiskWatch:
+class JournalDisk:
     """Watches the disk of a journal. The writing thread reports what it does, and the event loop
     asks."""
 

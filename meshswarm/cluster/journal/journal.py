@@ -23,7 +23,7 @@ from pathlib import Path
 
 from attrs import evolve, frozen
 
-from meshswarm.cluster.journal.disk import DiskWatch, free_bytes, is_full, translated
+from meshswarm.cluster.journal.disk import JournalDisk, free_bytes, is_full, translated
 from meshswarm.cluster.journal.files import JournalFiles, JournalWrite
 from meshswarm.cluster.journal.records import Head
 from meshswarm.cluster.journal.recovery import Damage, Opened, Recovered, open_directory
@@ -78,7 +78,7 @@ class Journal:
         self._cluster_id = cluster_id
         self.keys = opened.keys
         """The file with the data keys; None if this journal is not encrypted."""
-        self.disk = DiskWatch(directory, min_free_bytes, free_bytes)
+        self.disk = JournalDisk(directory, min_free_bytes, free_bytes)
         self._failure: BaseException | None = None
         self._saving = self._tidying = False
         self._closed = False

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Protocol
 
 from meshswarm.cluster.journal.records import Segment, read_segment
-from meshswarm.cluster.journal.segment_copy import Copy, copy_segment
+from meshswarm.cluster.journal.segment_copy import SegmentCopy, copy_segment
 from meshswarm.cluster.journal.segments import Log
 from meshswarm.cluster.snapshots.files import SnapshotName, list_snapshots, renew_snapshot
 from meshswarm.errors import Conflict, Corrupt, Unavailable
@@ -60,7 +60,7 @@ class Renewal:
             partial(self._tried, lambda: self._keys.keep(used_keys(self._directory)))
         )
 
-    def _copied(self, segment: Segment) -> Copy | None:
+    def _copied(self, segment: Segment) -> SegmentCopy | None:
         newest = self._keys.newest
         return self._tried(partial(copy_segment, self._directory, segment, newest))
 

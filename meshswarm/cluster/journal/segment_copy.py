@@ -35,7 +35,7 @@ HEAD_BYTES = 64 << 10
 
 
 @frozen
-class Copy:
+class SegmentCopy:
     """A copy of a segment with another data key, under another name."""
 
     path: Path
@@ -44,7 +44,7 @@ class Copy:
     """The new position of each record, by the old one."""
 
 
-def copy_segment(directory: Path, segment: Segment, key: DataKey) -> Copy | None:
+def copy_segment(directory: Path, segment: Segment, key: DataKey) -> SegmentCopy | None:
     """Copy a segment that is not written to any more. The copy is durable when this returns.
 
     Returns None if the segment is gone or damaged. Raises `OSError`.
@@ -74,7 +74,7 @@ def copy_segment(directory: Path, segment: Segment, key: DataKey) -> Copy | None
     except OSError:
         path.unlink(missing_ok=True)
         raise
-    return Copy(path, copy, moved)
+    return SegmentCopy(path, copy, moved)
 
 
 def _encrypted(

@@ -42,7 +42,7 @@ from meshswarm.cluster.journal.scan import (
     segment_name,
     segment_numbers,
 )
-from meshswarm.cluster.journal.segment_copy import Copy
+from meshswarm.cluster.journal.segment_copy import SegmentCopy
 from meshswarm.errors import Corrupt
 from meshswarm.formats.encryption.data_keys import DataKey
 from meshswarm.ids import Index
@@ -182,7 +182,7 @@ class Log:
         needed = (self._segments[number] for number in self._needed)
         return [one for one in needed if one.key is not self.key and one is not self._segment]
 
-    def replace(self, copy: Copy) -> None:
+    def replace(self, copy: SegmentCopy) -> None:
         """Use this copy of a segment from now on, unless the segment is no longer needed."""
         number = copy.segment.number
         if number not in self._needed:

@@ -26,7 +26,7 @@ MAX_NAMED = 3
 
 
 @frozen(kw_only=True)
-class JoinToken:
+class TokenContent:
     """The content of a token."""
 
     secret: bytes = field(repr=False)
@@ -38,10 +38,10 @@ class JoinToken:
         return digest_id("join token", self.secret)
 
     @staticmethod
-    def new(managers: Sequence[Peer]) -> JoinToken:
+    def new(managers: Sequence[Peer]) -> TokenContent:
         """Return a token with a new secret."""
         named = tuple(peer for peer in managers if peer.address)[:MAX_NAMED]
-        return JoinToken(secret=os.urandom(SECRET_BYTES), managers=named)
+        return TokenContent(secret=os.urandom(SECRET_BYTES), managers=named)
 
     def command(
         self, role: NodeRole, *, uses: int | None = None, lifetime_s: float | None = None
@@ -61,14 +61,14 @@ class JoinToken:
         return encode(JOIN_TOKEN, codec.dumps([self.secret, named]))
 
 
-def token_in(payload: bytes) -> JoinToken:
+def token_in(payload: bytes) -> TokenContent:
     """Return the token with this payload (`pasted_line.decode`).
 
     :raises Invalid: if it does not have the content of a token.
     """
     match codec.loads(payload):
         case [bytes() as secret, [_, *_] as named] if len(secret) == SECRET_BYTES:
-            return JoinToken(secret=secret, managers=tuple(map(_manager, named)))
+            return TokenContent(secret=secret, managers=tuple(map(_manager, named)))
         case _:
             raise Invalid("the join token has an unexpected content")
 

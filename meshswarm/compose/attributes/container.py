@@ -15,7 +15,7 @@ from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.notation import Rows, later, under, yes
 from meshswarm.compose.attributes.value_types import applied, flag, text, whole, written
 from meshswarm.compose.convert import placeholders
-from meshswarm.compose.convert.shared_namespaces import Owner, owner_in
+from meshswarm.compose.convert.shared_namespaces import NamespaceOwner, owner_in
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
 from meshswarm.model import oom_scores
 
@@ -301,13 +301,13 @@ def control_group(cursor: Cursor) -> str:
     return text(cursor)
 
 
-def namespace(*words: str, is_shared: bool = False) -> Callable[[Cursor], str | Owner]:
+def namespace(*words: str, is_shared: bool = False) -> Callable[[Cursor], str | NamespaceOwner]:
     """Return a shape that reads one of these words.
 
     With `is_shared`, another service or container of the file may be named instead.
     """
 
-    def read(cursor: Cursor) -> str | Owner:
+    def read(cursor: Cursor) -> str | NamespaceOwner:
         word = text(cursor)
         if word in words:
             return word
@@ -494,4 +494,4 @@ def options_of(section: Section) -> dict[str, Plain]:
             f"is below the {oom_scores.TASK} of other tasks, so the kernel kills this service "
             f"after them; write more than {oom_scores.TASK} to have it killed first"
         )
-    return {key: value for key, value in given.items() if not isinstance(value, Owner)}
+    return {key: value for key, value in given.items() if not isinstance(value, NamespaceOwner)}

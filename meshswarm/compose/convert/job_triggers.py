@@ -11,7 +11,7 @@ from meshswarm.model.service import RestartCondition, ServiceSpec
 
 
 @frozen(kw_only=True)
-class Entry:
+class ScheduleEntry:
     """An entry of `schedule`, with its place."""
 
     place: Cursor
@@ -19,7 +19,7 @@ class Entry:
     has_concurrency: bool
 
 
-def schedules(cursor: Cursor) -> tuple[Entry, ...]:
+def schedules(cursor: Cursor) -> tuple[ScheduleEntry, ...]:
     """Read a list with one schedule.
 
     The entry is a cron expression, or `{cron, timezone, concurrency, missed_fires}`.
@@ -32,7 +32,7 @@ def schedules(cursor: Cursor) -> tuple[Entry, ...]:
     return tuple(entry for item in items if (entry := applied(_entry, item)) is not None)
 
 
-def _entry(cursor: Cursor) -> Entry | None:
+def _entry(cursor: Cursor) -> ScheduleEntry | None:
     if cursor.is_text:
         return _checked(cursor, Schedule(cron=text(cursor)), has_concurrency=False)
     long = section(cursor)
@@ -49,13 +49,13 @@ def _entry(cursor: Cursor) -> Entry | None:
     return _checked(long.at("cron"), schedule, has_concurrency="concurrency" in long.places)
 
 
-def _checked(place: Cursor, schedule: Schedule, *, has_concurrency: bool) -> Entry | None:
+def _checked(place: Cursor, schedule: Schedule, *, has_concurrency: bool) -> ScheduleEntry | None:
     try:
         cron.check(schedule.cron, schedule.timezone)
     except cron.BadSchedule as error:
         place.cannot_run(str(error))
         return None
-    return Entry(place=place, schedule=schedule, has_concurrency=has_concurrency)
+    return ScheduleEntry(place=place, schedule=schedule, has_concurrency=has_concurrency)
 
 
 def job_spec(job: Section, service: ServiceSpec) -> JobSpec:
@@ -65,7 +65,7 @@ def job_spec(job: Section, service: ServiceSpec) -> JobSpec:
     if triggers is None and not job.is_wrong("triggers"):
         job.cursor.fault("needs `triggers`: {manual: true} or {schedule: [...]} says what runs it")
     is_manual: bool = triggers.get("manual", True) if triggers else True
-    entries: tuple[Entry, ...] = triggers.get("schedule", ()) if triggers else ()
+    entries: tuple[ScheduleEntry, ...] = triggers.get("schedule", ()) if triggers else ()
     if triggers is not None:
         _check_triggers(triggers, is_manual)
     history: Section | None = own.get("history") if own else None
@@ -99,7 +99,7 @@ def _check_triggers(triggers: Section, is_manual: bool) -> None:
         )
 
 
-def _schedule(entries: tuple[Entry, ...], own: Section | None) -> Schedule | None:
+def _schedule(entries: tuple[ScheduleEntry, ...], own: Section | None) -> Schedule | None:
     """Return the schedule with the settings under `x-meshswarm`.
 
     Without a schedule, report these settings as errors.

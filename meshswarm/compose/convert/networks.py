@@ -10,7 +10,7 @@ from attrs import evolve
 from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.value_types import applied, names_of, text
 from meshswarm.compose.convert.ports import address
-from meshswarm.compose.convert.shared_namespaces import Owner, owner_in
+from meshswarm.compose.convert.shared_namespaces import NamespaceOwner, owner_in
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
 from meshswarm.model.network import MTU, NetworkMode, NetworkUse
 
@@ -44,7 +44,7 @@ def uses(cursor: Cursor) -> dict[str, tuple[Section, Cursor]]:
     return found
 
 
-def mode(word: str) -> NetworkMode | Owner:
+def mode(word: str) -> NetworkMode | NamespaceOwner:
     """Return the network mode, which replaces the container's own networks."""
     if owner := owner_in(word):
         return owner

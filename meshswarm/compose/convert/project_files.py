@@ -56,7 +56,7 @@ class EntryKind(Enum):
 
 
 @frozen(kw_only=True)
-class Entry:
+class FolderEntry:
     """A file, folder or link in a folder, or the listed path itself, whose `path` is empty."""
 
     path: str = ""
@@ -105,7 +105,7 @@ class FolderUse:
     files: tuple[FileUse, ...]
 
 
-Look = Callable[[str, int], tuple[Entry, ...]]
+Look = Callable[[str, int], tuple[FolderEntry, ...]]
 """Lists the entries at an absolute path, itself first, up to a maximum number.
 
 The list is empty if nothing is there.
@@ -213,7 +213,7 @@ class FilePacker:
     def _read_whole(self, source: str, place: Cursor, *, is_seed: bool, is_optional: bool) -> Taken:
         entries = self._look(source, MAX_ENTRIES + 1)
         if not entries and is_optional:
-            entries = (Entry(kind=EntryKind.FOLDER),)
+            entries = (FolderEntry(kind=EntryKind.FOLDER),)
         if not entries:
             raise Unfit("is not in the project; for a path of the nodes write an absolute one")
         is_folder, size = entries[0].kind is EntryKind.FOLDER, sum(one.size for one in entries)
@@ -249,7 +249,7 @@ class FilePacker:
             is_executable=not is_folder and entries[0].is_executable,
         )
 
-    def _content(self, source: str, entry: Entry) -> bytes:
+    def _content(self, source: str, entry: FolderEntry) -> bytes:
         content = self._read(posixpath.join(source, entry.path) if entry.path else source)
         if content is None or len(content) != entry.size:
             raise Unfit("changed while it was read; deploy again")
@@ -282,7 +282,7 @@ def name_of(stack: str, path: str) -> str:
     return f"{stack}_{readable}"[:46] + f".{mark}"
 
 
-def without_times(entries: Iterable[Entry]) -> tuple[Entry, ...]:
+def without_times(entries: Iterable[FolderEntry]) -> tuple[FolderEntry, ...]:
     """Return copies of the entries without their times."""
     return tuple(evolve(one, changed_s=0) for one in entries)
 
@@ -320,7 +320,7 @@ def _undated_members(archive: bytes) -> Iterator[tuple[bytes, bytes]]:
             yield member.tobuf(), archive[member.offset_data : member.offset_data + member.size]
 
 
-def _refuse_special(entries: Iterable[Entry]) -> None:
+def _refuse_special(entries: Iterable[FolderEntry]) -> None:
     for one in entries:
         if one.kind is EntryKind.OTHER:
             which = f"has `{one.path:.100}`, which" if one.path else "is a file that"
@@ -328,7 +328,7 @@ def _refuse_special(entries: Iterable[Entry]) -> None:
 
 
 def archive_of(
-    entries: Iterable[Entry], contents: Mapping[str, bytes], *, is_seed: bool = False
+    entries: Iterable[FolderEntry], contents: Mapping[str, bytes], *, is_seed: bool = False
 ) -> bytes:
     """Return a tar archive that depends only on names, contents and executable bits.
 
@@ -354,7 +354,7 @@ def archive_of(
     return packed.getvalue()
 
 
-def _path(entry: Entry) -> str:
+def _path(entry: FolderEntry) -> str:
     return entry.path
 
 

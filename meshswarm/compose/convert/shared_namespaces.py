@@ -43,19 +43,19 @@ _JOINABLE = ("host", "shareable")
 
 
 @frozen(kw_only=True)
-class Owner:
+class NamespaceOwner:
     """The owner of what is shared: a service of the file, or a container by its name."""
 
     name: str
     is_container: bool = False
 
 
-def owner_in(word: str) -> Owner | None:
+def owner_in(word: str) -> NamespaceOwner | None:
     """Return the owner that `service:NAME` or `container:NAME` names; None for other words."""
     kind, _, name = word.partition(":")
     if not name or kind not in ("service", "container"):
         return None
-    return Owner(name=name, is_container=kind == "container")
+    return NamespaceOwner(name=name, is_container=kind == "container")
 
 
 def owners(sections: Mapping[str, Section]) -> dict[str, Wait]:
@@ -87,7 +87,7 @@ def owners(sections: Mapping[str, Section]) -> dict[str, Wait]:
 
 def _shared_in(section: Section) -> list[str]:
     """Return the attributes that name another service or container."""
-    return [key for key in _ATTRIBUTES if isinstance(section.get(key), Owner)]
+    return [key for key in _ATTRIBUTES if isinstance(section.get(key), NamespaceOwner)]
 
 
 def _wait(
@@ -97,7 +97,7 @@ def _wait(
 
     If there is no such service, report that and return None.
     """
-    owner: Owner = section.get(shared)
+    owner: NamespaceOwner = section.get(shared)
     place = section.at(shared)
     name = containers.get(owner.name, owner.name) if owner.is_container else owner.name
     wait = Wait(key=name, place=place, condition=Condition.STARTED, is_required=True, restarts=True)
@@ -165,8 +165,8 @@ def _shareable(key: str, owner: ServiceSpec, section: Section, wait: Wait) -> Se
 
     Engines keep a container's memory private unless told otherwise.
     """
-    said: str | Owner = section.get("ipc", "")
-    if isinstance(said, Owner) or said in _JOINABLE:
+    said: str | NamespaceOwner = section.get("ipc", "")
+    if isinstance(said, NamespaceOwner) or said in _JOINABLE:
         return owner
     if said:
         wait.place.cannot_run(

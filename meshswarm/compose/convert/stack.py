@@ -291,11 +291,11 @@ def _for_docker(stack: _Stack, section: Section, task: TaskSpec) -> TaskSpec:
             image_builds.report_missing(section)
     if "image" in section.values and task.image and task.image.split() != [task.image]:
         section.at("image").cannot_run("is empty, or holds a blank")
-    mode: NetworkMode | sharing.Owner | None = section.get("network_mode")
+    mode: NetworkMode | sharing.NamespaceOwner | None = section.get("network_mode")
     return evolve(
         task,
         networks=networks.networks_of(section, stack.networks, stack.name),
-        network_mode=None if isinstance(mode, sharing.Owner) else mode,
+        network_mode=None if isinstance(mode, sharing.NamespaceOwner) else mode,
     )
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.rollouts.turns import Standing, key_of, obstacle
+from meshswarm.control.rollouts.turns import SlotStanding, key_of, obstacle
 from meshswarm.control.services.dependencies import unmet
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import Service
@@ -26,7 +26,9 @@ def too_many_failed(
     return f"{len(failed)} of {slots} slots failed, more than the {bearable} allowed{example}"
 
 
-def why_stuck(state: PassState, service: Service, policy: UpdatePolicy, standing: Standing) -> str:
+def why_stuck(
+    state: PassState, service: Service, policy: UpdatePolicy, standing: SlotStanding
+) -> str:
     """Return why the rollout makes no progress, as far as the slots show it."""
     what = f"no further slot became healthy for {policy.progress_deadline_s:g} s"
     for slot in standing.busy:

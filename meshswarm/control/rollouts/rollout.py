@@ -13,7 +13,7 @@ from meshswarm.control.rollouts.messages import too_many_failed, why_stuck
 from meshswarm.control.rollouts.recovery import has_recovered
 from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
 from meshswarm.control.rollouts.turns import (
-    Standing,
+    SlotStanding,
     began_ms,
     is_out_of_reach,
     key_of,
@@ -256,7 +256,7 @@ def _give_up(
 
 
 def _counted(
-    state: PassState, rollout: Rollout, policy: UpdatePolicy, standing: Standing
+    state: PassState, rollout: Rollout, policy: UpdatePolicy, standing: SlotStanding
 ) -> Rollout:
     """Return the rollout with the number of slots that are well.
 
@@ -274,7 +274,7 @@ def _is_whole(
     service: Service,
     slots: int,
     rollout: Rollout,
-    standing: Standing,
+    standing: SlotStanding,
 ) -> bool:
     """Return whether nothing is left to renew or to watch.
 
@@ -297,7 +297,7 @@ def _is_whole(
     return state.is_due(service.id, watched_until_ms)
 
 
-def _is_at_work(state: PassState, service: Service, standing: Standing) -> bool:
+def _is_at_work(state: PassState, service: Service, standing: SlotStanding) -> bool:
     """Return whether the rollout waits for a running migration, which may take any time."""
     running = (slot.live is not None and slot.live.is_healthy for slot in standing.busy)
     return runs_to_its_end(state.view, service) and any(running)

@@ -59,7 +59,7 @@ class Turn:
 
 
 @frozen(kw_only=True)
-class Standing:
+class SlotStanding:
     """A service's slots by how far they are with its current revision."""
 
     well: tuple[Slot, ...]
@@ -112,7 +112,7 @@ def key_of(slot: Slot) -> str:
 
 def standing_of(
     state: PassState, service: Service, slots: Sequence[Slot], counted: SettledSlots = NOTHING
-) -> Standing:
+) -> SlotStanding:
     """Return how far the slots, and those in `counted`, are with the current revision.
 
     If time alone may change the result, the pass is repeated then.
@@ -138,7 +138,7 @@ def standing_of(
     following = counted.next_outdated(failed, min(at_once, state.commands_left) + MAX_OBSTACLES + 1)
     outdated += following
     outdated.sort(key=lambda slot: (key_of(slot) in failed, _least_missed(slot)))
-    return Standing(
+    return SlotStanding(
         well=tuple(well),
         busy=tuple(busy),
         outdated=tuple(outdated),
@@ -207,7 +207,7 @@ def _rollout_turns(
     return found
 
 
-def _spare(service: Service, slots: Sequence[Slot], standing: Standing) -> float:
+def _spare(service: Service, slots: Sequence[Slot], standing: SlotStanding) -> float:
     """Return how many serving tasks may stop. While added replicas start, the last one stays."""
     if service.spec.mode.is_global or service.spec.task.main_service is not None:
         return math.inf
@@ -220,7 +220,7 @@ def _spare(service: Service, slots: Sequence[Slot], standing: Standing) -> float
     return standing.all_well + standing.more_outdated + serving - 1
 
 
-def _winding_down(state: PassState, service: Service, standing: Standing) -> int:
+def _winding_down(state: PassState, service: Service, standing: SlotStanding) -> int:
     """Return how many busy slots the next turns need not wait for, at most `parallelism`.
 
     Their new tasks have proved themselves, and the old ones only finish their requests and stop.
@@ -237,7 +237,11 @@ def _winding_down(state: PassState, service: Service, standing: Standing) -> int
 
 
 def _allowance(
-    state: PassState, service: Service, rollout: Rollout | None, standing: Standing, more: int = 0
+    state: PassState,
+    service: Service,
+    rollout: Rollout | None,
+    standing: SlotStanding,
+    more: int = 0,
 ) -> int:
     """Return how many slots the rollout may renew now, if `more` busy slots do not count."""
     parallelism = policy_of(state.view, service).parallelism

@@ -30,7 +30,7 @@ TO_START, TO_MOVE = "to start there", "for its move"
 
 
 @frozen
-class Request:
+class CapacityRequest:
     """A unit that asks for the first of some nodes on which it fits."""
 
     unit: Unit
@@ -41,12 +41,12 @@ class Request:
     """Whether the unit counts on less important tasks to be preempted."""
 
 
-def returns_to(view: View, vacancies: Vacancies, node_id: NodeId) -> list[Request]:
+def returns_to(view: View, vacancies: Vacancies, node_id: NodeId) -> list[CapacityRequest]:
     """Return the requests of slots that ran on the node, and then those of new sidecars."""
     places = () if is_lost(view, node_id) else vacancies.on(node_id)
     units = [one for place in places for one in _missing(view, vacancies, place, node_id)]
     units.sort(key=lambda one: (one[0], -one[1].priority, not one[1].is_essential))
-    return [Request(unit, [node_id], TO_START) for _, unit in units]
+    return [CapacityRequest(unit, [node_id], TO_START) for _, unit in units]
 
 
 def _missing(
@@ -89,25 +89,27 @@ def _is_wanted(service: Service, slot: Slot) -> bool:
     return is_kept and (spec.mode.is_global or spec.replicas > 0) and goes_on(service, slot)
 
 
-def moves_in(view: View, vacancies: Vacancies) -> Iterator[Request]:
+def moves_in(view: View, vacancies: Vacancies) -> Iterator[CapacityRequest]:
     """Yield the requests of units whose data has reached another node, or is on its way there."""
     for row in _unsettled_groups(view, vacancies):
         unit, takeover = unit_of(view, row.primary, row.volumes), row.takeover
         if not is_lost(view, row.primary):
-            yield Request(unit, [row.primary], TO_START, preempts=True)
+            yield CapacityRequest(unit, [row.primary], TO_START, preempts=True)
         until_ms = takeover.began_ms + STALL_MS if takeover and not takeover.target else None
         if until_ms is None or view.clock_ms < until_ms:
-            yield Request(unit, next_primaries(view, row), TO_MOVE, until_ms, preempts=True)
+            yield CapacityRequest(unit, next_primaries(view, row), TO_MOVE, until_ms, preempts=True)
     for one in unfinished(view) if vacancies.families else ():
         source = one.source if one.kind is TransferKind.MOVE else one.replaces
         if source is not None and not one.phase.is_failure and not is_lost(view, one.target):
             holder = one.target if one.phase is TransferPhase.CLEANING else source
-            yield Request(unit_of(view, holder, one.names), [one.target], TO_MOVE, preempts=True)
+            yield CapacityRequest(
+                unit_of(view, holder, one.names), [one.target], TO_MOVE, preempts=True
+            )
 
 
 def ways_out_in(
     view: View, vacancies: Vacancies, returns: Callable[[NodeId], list[Claim]]
-) -> Iterator[list[Request]]:
+) -> Iterator[list[CapacityRequest]]:
     """Yield the alternatives of each group that other tasks have crowded out of its primary."""
     for row in (
         one for one in _unsettled_groups(view, vacancies) if not is_lost(view, one.primary)
@@ -124,7 +126,11 @@ def ways_out_in(
         ):
             since_ms = min((x.created_at_ms for x in own if x.is_live), default=view.clock_ms)
             ways = ways_out(view, row, since_ms)
-            yield [Request(x, [node], TO_MOVE, until_ms) for node, until_ms in ways for x in parts]
+            yield [
+                CapacityRequest(x, [node], TO_MOVE, until_ms)
+                for node, until_ms in ways
+                for x in parts
+            ]
 
 
 def _unsettled_groups(view: View, vacancies: Vacancies) -> list[VolumeGroup]:

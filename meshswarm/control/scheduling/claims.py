@@ -9,7 +9,12 @@ from collections.abc import Collection, Iterable
 from copy import copy
 from functools import cached_property
 
-from meshswarm.control.scheduling.claimants import Request, moves_in, returns_to, ways_out_in
+from meshswarm.control.scheduling.claimants import (
+    CapacityRequest,
+    moves_in,
+    returns_to,
+    ways_out_in,
+)
 from meshswarm.control.scheduling.filters import devices_for, suits
 from meshswarm.control.scheduling.fit import CAPACITY, fits
 from meshswarm.control.scheduling.loads import Claim, Load, Occupied, load_of, more_of, with_claims
@@ -71,7 +76,7 @@ class Claims:
             any(self._grant(found, one, one.unit, one.nodes[0]) for one in ways)
         return found
 
-    def _grant(self, found: ByNode, request: Request, part: Unit, node_id: NodeId) -> bool:
+    def _grant(self, found: ByNode, request: CapacityRequest, part: Unit, node_id: NodeId) -> bool:
         """Add the claims for a part and all that it needs to `found`, or none. Return which."""
         trial = {node_id: list(found.get(node_id, ()))}
         if not all(self._grant_alone(trial, request, one, node_id) for one in (part, *part.needs)):
@@ -79,7 +84,9 @@ class Claims:
         found.update(trial if trial[node_id] else ())
         return True
 
-    def _grant_alone(self, found: ByNode, request: Request, part: Unit, node_id: NodeId) -> bool:
+    def _grant_alone(
+        self, found: ByNode, request: CapacityRequest, part: Unit, node_id: NodeId
+    ) -> bool:
         """Add the claim for a part of the request to `found`. Return whether the part fits."""
         view, others = self.view, self._of_returns(node_id) + found.get(node_id, [])
         there = (one for one in view.tasks_on(node_id) if not one.status.state.is_terminal)
@@ -131,7 +138,7 @@ def share_of(unit: Unit, node: Node, load: Load) -> Load:
     return share
 
 
-def _claim(request: Request, unit: Unit, node: Node, load: Occupied) -> Claim | None:
+def _claim(request: CapacityRequest, unit: Unit, node: Node, load: Occupied) -> Claim | None:
     """Return the unit's claim on the node; None if it could not start there."""
     checks = filter(None, (suits(spec) for _, spec in unit.tasks))
     if not fits(unit, node, load, CAPACITY) or not all(check(node) for check in checks):

@@ -32,7 +32,7 @@ from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.outgoing import about_to_stop, outgoing
 from meshswarm.control.scheduling.preempt import outranked_by, preempt_for
 from meshswarm.control.scheduling.priorities import lesser, priority_of
-from meshswarm.control.scheduling.score import Score, Standing, recent_failures
+from meshswarm.control.scheduling.score import NodeScores, Score, recent_failures
 from meshswarm.control.scheduling.sidecars import sidecar_tasks, sidecars_of
 from meshswarm.control.scheduling.spread_tree import branches, counts_by_path, path_reader
 from meshswarm.control.scheduling.units import NO_SLOT, Unit, single
@@ -55,7 +55,7 @@ Waiting = CreateTask | Task
 
 
 @frozen(kw_only=True)
-class Group:
+class AlikeTasks:
     """Tasks of one service that have the same needs."""
 
     service: Service
@@ -84,7 +84,7 @@ def place(state: PassState, service_id: ServiceId, drafts: Sequence[CreateTask])
         return
     tasks = _wanting(state, service, drafts)
     finished = state.slots_of(service_id).finished
-    left: list[tuple[Group, Sequence[Waiting]]] = []
+    left: list[tuple[AlikeTasks, Sequence[Waiting]]] = []
 
     @cache  # in a rollout, each slot may be a group of its own
     def failures_of(revision: int) -> Counter[NodeId]:
@@ -187,7 +187,7 @@ def _groups(
     tasks: Sequence[Task],
     drafts: Sequence[CreateTask],
     replaced: Sequence[Task] = (),
-) -> list[Group]:
+) -> list[AlikeTasks]:
     """Return the waiting and drafted tasks in groups, in the order in which to place them."""
     stopping: dict[int, list[TaskId]] = {}
     waiting: list[Task] = []
@@ -223,7 +223,7 @@ def _groups(
             locked |= home.nodes if home is not None and home.transfer else UNLOCKED
         members.setdefault((one.revision, predecessors, home, locked), []).append(one)
     groups = [
-        Group(
+        AlikeTasks(
             service=service,
             revision=revision,
             spec=spec_to_place(
@@ -254,13 +254,15 @@ def _by_claim(state: PassState, tasks: Sequence[Task]) -> list[Task]:
     return sorted(ordered, key=lambda t: t.status.reason is not reason and t.id not in promised)
 
 
-def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> Sequence[Waiting]:
+def _place_group(
+    state: PassState, group: AlikeTasks, failures: Counter[NodeId]
+) -> Sequence[Waiting]:
     """Give the group's tasks the best nodes; return the tasks that no node takes.
 
     The commands are applied together at the end.
     """
     spec, name = group.spec, group.name
-    standing = Standing(spec, name, failures)
+    standing = NodeScores(spec, name, failures)
     unit = single(state.view, name, spec, {one.slot for one in group.members})
     occupancy = Occupancy(state, unit, group.predecessors, group.outranks)
     suited, by_load, special = suits(spec), filters_by_load(spec), occupancy.special
@@ -296,7 +298,7 @@ def _place_group(state: PassState, group: Group, failures: Counter[NodeId]) -> S
     return group.members[len(bound) :]
 
 
-def _candidates(state: PassState, group: Group) -> Sequence[Node]:
+def _candidates(state: PassState, group: AlikeTasks) -> Sequence[Node]:
     """Return the nodes that are ready for the group's members, in no order."""
     home, spec = group.home, group.spec
     if home is None:
@@ -315,7 +317,12 @@ class _Following:
     """Gives a group's members their nodes one by one, and keeps track of the nodes' loads."""
 
     def __init__(
-        self, state: PassState, group: Group, standing: Standing, unit: Unit, occupancy: Occupancy
+        self,
+        state: PassState,
+        group: AlikeTasks,
+        standing: NodeScores,
+        unit: Unit,
+        occupancy: Occupancy,
     ) -> None:
         spec, name = group.spec, group.name
         self.bound: list[CreateTask | AssignTask] = []
@@ -372,7 +379,7 @@ def _bound(
     return evolve(one, node_id=node_id, devices=devices)
 
 
-def _leave_waiting(state: PassState, group: Group, left: Sequence[Waiting]) -> None:
+def _leave_waiting(state: PassState, group: AlikeTasks, left: Sequence[Waiting]) -> None:
     """Create the drafted tasks without a node, and preempt less important tasks.
 
     `explain_waiting` explains the tasks that have waited before, and those that a full pass leaves.

@@ -47,7 +47,7 @@ def node_of(score: Score) -> NodeId:
     return NodeId(str(score[-1]))
 
 
-class Standing:
+class NodeScores:
     """Scores nodes for a service while its tasks are placed one after the other."""
 
     def __init__(self, spec: TaskSpec, name: str, failures: Counter[NodeId]) -> None:

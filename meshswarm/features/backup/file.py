@@ -22,7 +22,7 @@ from nacl.exceptions import CryptoError
 
 from meshswarm.cluster.consensus.state_hash import DIGEST_BYTES
 from meshswarm.errors import Corrupt, Invalid
-from meshswarm.features.backup.keys import Keys, Lock, Secret, keys_of
+from meshswarm.features.backup.keys import BackupSecret, Keys, Lock, keys_of
 from meshswarm.formats import codec
 from meshswarm.ids import ClusterId, Index, Term
 
@@ -113,7 +113,7 @@ class BackupReader:
     :raises Corrupt: if it is damaged.
     """
 
-    def __init__(self, file: BinaryIO, secret: Secret) -> None:
+    def __init__(self, file: BinaryIO, secret: BackupSecret) -> None:
         start = file.read(len(MAGIC) + _LENGTH.size)
         if start[: len(MAGIC)] != MAGIC:
             raise Invalid("this is not a backup of a cluster")

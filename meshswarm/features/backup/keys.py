@@ -39,21 +39,21 @@ class Effort:
 
 
 @frozen(kw_only=True)
-class Secret:
+class BackupSecret:
     """The secret that opens a backup: a passphrase, or the content of a key file."""
 
     content: bytes = field(repr=False)
     is_passphrase: bool
 
     @staticmethod
-    def passphrase(content: bytes) -> Secret:
+    def passphrase(content: bytes) -> BackupSecret:
         """Return a passphrase. Raises `Invalid` if it is empty or too long."""
         if not 0 < len(content) <= PASSPHRASE_BYTES_MAX:
             raise Invalid(f"a passphrase has 1 to {PASSPHRASE_BYTES_MAX} bytes, not {len(content)}")
-        return Secret(content=content, is_passphrase=True)
+        return BackupSecret(content=content, is_passphrase=True)
 
     @staticmethod
-    def key_file(content: bytes) -> Secret:
+    def key_file(content: bytes) -> BackupSecret:
         """Return the key in a key file. Raises `Invalid` if the file is too short or too long."""
         if not KEY_FILE_BYTES_MIN <= len(content) <= KEY_FILE_BYTES_MAX:
             raise Invalid(
@@ -61,7 +61,7 @@ class Secret:
                 f"{len(content)}",
                 hint="make one with `head -c 32 /dev/urandom > backup.key`",
             )
-        return Secret(content=content, is_passphrase=False)
+        return BackupSecret(content=content, is_passphrase=False)
 
 
 @frozen(kw_only=True)
@@ -101,7 +101,7 @@ class Keys:
             raise Corrupt("the key for secrets was not encrypted for this backup") from error
 
 
-def new_keys(secret: Secret, effort: Effort = Effort()) -> tuple[Lock, Keys]:
+def new_keys(secret: BackupSecret, effort: Effort = Effort()) -> tuple[Lock, Keys]:
     """Return the keys of a new backup, and the lock with which it begins."""
     lock = Lock(salt=os.urandom(SALT_BYTES), check=b"")
     if secret.is_passphrase:
@@ -110,7 +110,7 @@ def new_keys(secret: Secret, effort: Effort = Effort()) -> tuple[Lock, Keys]:
     return evolve(lock, check=_derived(root, b"check")), _keys(root)
 
 
-def keys_of(secret: Secret, lock: Lock) -> Keys:
+def keys_of(secret: BackupSecret, lock: Lock) -> Keys:
     """Return the keys of a present backup.
 
     :raises Denied: if the secret is wrong.
@@ -129,7 +129,7 @@ def keys_of(secret: Secret, lock: Lock) -> Keys:
     return _keys(root)
 
 
-def _root(secret: Secret, lock: Lock) -> bytes:
+def _root(secret: BackupSecret, lock: Lock) -> bytes:
     """Return the key from which the others are derived. Raises `Corrupt` if the lock is damaged."""
     if len(lock.salt) != SALT_BYTES:
         raise Corrupt("the backup is damaged: it begins with a wrong salt")

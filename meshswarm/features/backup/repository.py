@@ -10,7 +10,13 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Denied, NotFound
 from meshswarm.features.backup.decide.addresses import shown
-from meshswarm.features.backup.decide.snapshots import MARK, Listing, Snapshot, snapshot_of, tag_of
+from meshswarm.features.backup.decide.snapshots import (
+    MARK,
+    Listing,
+    RepositorySnapshot,
+    snapshot_of,
+    tag_of,
+)
 from meshswarm.features.backup.restic import Restic, output_of, parsed
 from meshswarm.formats.memory_files import in_memory
 from meshswarm.model.backup import Part
@@ -73,7 +79,7 @@ def _for_nodes(passphrase: bytes, repository_id: str) -> bytes:
     return hashlib.scrypt(passphrase, salt=salt, n=1 << 16, r=8, p=1, maxmem=1 << 27).hex().encode()
 
 
-async def snapshots(restic: Restic, *tags: str, superseded: int = 0) -> list[Snapshot]:
+async def snapshots(restic: Restic, *tags: str, superseded: int = 0) -> list[RepositorySnapshot]:
     """Return the snapshots that clusters have made with all of these tags, the oldest first.
 
     Of the superseded batches of WAL, the result has at most `superseded`.

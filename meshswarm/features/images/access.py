@@ -15,7 +15,7 @@ from meshswarm.model.image_messages import (
     PUT,
     READ,
     TIDY,
-    Offer,
+    ManifestRequest,
     Read,
 )
 from meshswarm.store.view import View
@@ -38,7 +38,9 @@ def _check_read(view: View, call: NodeCall) -> None:
 
 
 def _check_offer(view: View, call: NodeCall) -> None:
-    check_needs(view, call.peer.id, codec.structure(call.body, Offer, lenient=True).digest)
+    check_needs(
+        view, call.peer.id, codec.structure(call.body, ManifestRequest, lenient=True).digest
+    )
 
 
 METHODS = {

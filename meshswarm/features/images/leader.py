@@ -10,7 +10,7 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import NODES, PeerRole
 from meshswarm.mesh.requests import Reply, Request, in_parts
 from meshswarm.model.image import Image, short
-from meshswarm.model.image_messages import DUTIES, FIND, Duties, Location, Source
+from meshswarm.model.image_messages import DUTIES, FIND, Duties, ImageSource, Location
 from meshswarm.model.node import Node, NodeRole
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.lookups.images import (
@@ -85,8 +85,8 @@ def location_of(view: View, node_id: NodeId, digest: str) -> Location:
     return Location(
         index=view.index,
         image=image,
-        upstream=tuple(Source(one, able[one].name) for one in upstream),
-        others=tuple(Source(one, able[one].name) for one in others[:MAX_OTHERS]),
+        upstream=tuple(ImageSource(one, able[one].name) for one in upstream),
+        others=tuple(ImageSource(one, able[one].name) for one in others[:MAX_OTHERS]),
         is_keeper=node_id in keepers,
     )
 

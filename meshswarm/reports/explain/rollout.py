@@ -6,7 +6,7 @@ from meshswarm.control.jobs.runs import tally_of
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.rollouts.turns import (
     MAX_OBSTACLES,
-    Standing,
+    SlotStanding,
     key_of,
     obstacle,
     policy_of,
@@ -83,7 +83,7 @@ def why_held_up(view: View, service: Service, now_ms: int) -> str:
     return held_up(state, service, standing_of(state, service, slots_wanted(view, service)))
 
 
-def held_up(state: PassState, service: Service, standing: Standing) -> str:
+def held_up(state: PassState, service: Service, standing: SlotStanding) -> str:
     """Return why no slot can get the current revision, and what would help.
 
     Return "" if a slot can get it, or is getting it now.
@@ -154,7 +154,7 @@ def tell_run(view: View, service: Service, slots: Sequence[Slot], now_ms: int) -
         yield f"it fails if it is not complete within {span(left_ms)}"
 
 
-def _left_over(service: Service, standing: Standing, slots: int) -> Iterator[str]:
+def _left_over(service: Service, standing: SlotStanding, slots: int) -> Iterator[str]:
     """Yield a sentence about the slots that do not have the current revision yet."""
     if standing.outdated:
         yield (
@@ -163,7 +163,7 @@ def _left_over(service: Service, standing: Standing, slots: int) -> Iterator[str
         )
 
 
-def _headline(rollout: Rollout, standing: Standing, slots: int) -> str:
+def _headline(rollout: Rollout, standing: SlotStanding, slots: int) -> str:
     """Return the rollout's phase, its progress and its own message."""
     what = {
         RolloutPhase.UPDATING: "a new version is being rolled out",
@@ -178,7 +178,7 @@ def _headline(rollout: Rollout, standing: Standing, slots: int) -> str:
     return f"{what}; {len(standing.well)} of {slots} slots are healthy{failed}{said}"
 
 
-def _next(state: PassState, service: Service, rollout: Rollout, standing: Standing) -> str:
+def _next(state: PassState, service: Service, rollout: Rollout, standing: SlotStanding) -> str:
     """Return the present step of the rollout, or the reason why it waits."""
     if standing.busy:
         names = [f"{service.spec.name}.{key_of(slot)}" for slot in standing.busy]
@@ -199,7 +199,7 @@ def _next(state: PassState, service: Service, rollout: Rollout, standing: Standi
     return _watch(state, service, rollout, standing)
 
 
-def _watch(state: PassState, service: Service, rollout: Rollout, standing: Standing) -> str:
+def _watch(state: PassState, service: Service, rollout: Rollout, standing: SlotStanding) -> str:
     """Return what a rollout waits for that has no slot left to renew."""
     nodes = {task.node_id for task in state.view.tasks_of(service.id) if task.is_live}
     if lost := sorted(

@@ -5,7 +5,7 @@ from itertools import combinations
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.hosts.overlay_trial import Verdict, judge
+from meshswarm.actions.hosts.overlay_trial import OverlayResult, judge
 from meshswarm.errors import MeshswarmError, NotFound, Unavailable
 from meshswarm.network.trial import Tried
 from tests.support.doctor_checks import check_overlay
@@ -88,8 +88,8 @@ def test_a_new_host_with_a_smaller_mtu_is_warned_of_until_the_stack_is_deployed_
 
 def test_a_new_host_outside_the_overlay_is_a_failure_unless_it_is_alone():
     assert [f"n2 is not in the overlay: {ROOTLESS.obstacle}"] == verdict(KEYED, ROOTLESS).failures
-    assert Verdict(warnings=[f"n1 has no overlay: {ROOTLESS.obstacle}"]) == verdict(ROOTLESS)
-    assert Verdict(warnings=[]) == verdict(PLAIN)
+    assert OverlayResult(warnings=[f"n1 has no overlay: {ROOTLESS.obstacle}"]) == verdict(ROOTLESS)
+    assert OverlayResult(warnings=[]) == verdict(PLAIN)
 
 
 def test_an_added_host_is_not_blamed_for_the_troubles_of_the_others():

@@ -8,7 +8,7 @@ from attrs import evolve
 
 from meshswarm.actions.events import ignore
 from meshswarm.actions.hosts import checks, health, joining, steps, upgrade
-from meshswarm.actions.hosts.host import Job, repeated
+from meshswarm.actions.hosts.host import HostsJob, repeated
 from meshswarm.actions.hosts.layout import RELEASES
 from meshswarm.actions.hosts.lost_rights import lost_rights
 from meshswarm.actions.hosts.shell import Ssh
@@ -27,7 +27,7 @@ from tests.support.firewalls import MANUAL, manual_lines
 from tests.support.planned_hosts import EMPTY, GOAL, installed, member_facts
 from tests.support.wired import PLAIN
 
-JOB = Job(goal=GOAL, archives=None, tell=ignore)
+JOB = HostsJob(goal=GOAL, archives=None, tell=ignore)
 WITH_DOCKER = NodeDescription(runtimes=(RuntimeKind.DOCKER,))
 
 

@@ -18,10 +18,10 @@ from meshswarm.mesh.requests import Chunk, Reply
 from meshswarm.model.image import Blob, Image, ImageName, Manifest
 from meshswarm.model.registry import (
     MAX_QUESTIONS,
+    AnswerKind,
     EngineCopy,
     PrefetchReport,
     RegistryAnswer,
-    Verdict,
 )
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, TaskState
@@ -29,7 +29,7 @@ from tests.actions.registries.engines import with_engine
 from tests.support.fake_cluster import FakeClient, cluster_of, with_task
 
 OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")
-DOWN = RegistryAnswer(Verdict.NO_ANSWER, "connection refused")
+DOWN = RegistryAnswer(AnswerKind.NO_ANSWER, "connection refused")
 BUILT = EngineCopy()
 
 
@@ -38,7 +38,7 @@ def pulled(digest, created_ms=0):
 
 
 def has(digest):
-    return RegistryAnswer(Verdict.ACCEPTED, digest=digest)
+    return RegistryAnswer(AnswerKind.ACCEPTED, digest=digest)
 
 
 class Cluster(FakeClient):
@@ -191,7 +191,7 @@ def test_an_upgrade_alone_replaces_no_task(cluster, answer, more):
 @pytest.mark.parametrize("answer", [has(OLD), DOWN])
 @pytest.mark.parametrize("reason", [Reason.IMAGE_NOT_FOUND, Reason.PULL_FAILED])
 def test_the_deploy_after_a_failed_pull_gives_the_digest(cluster, capsys, reason, answer):
-    cluster.answer = RegistryAnswer(Verdict.DENIED, "no basic auth credentials")
+    cluster.answer = RegistryAnswer(AnswerKind.DENIED, "no basic auth credentials")
     assert ("", 1) == cluster.deploy()
     cluster.answer, cluster.copies = has(OLD), {"ida": pulled(OLD), "idb": None}
     assert ("", 1) == cluster.deploy()
@@ -281,7 +281,7 @@ def test_a_plan_foresees_an_image_that_the_registry_lacks(cluster, capsys):
     cluster.answer = DOWN
     assert 0 == cluster.run("plan")
 
-    cluster.answer = RegistryAnswer(Verdict.UNKNOWN_IMAGE, "manifest unknown")
+    cluster.answer = RegistryAnswer(AnswerKind.UNKNOWN_IMAGE, "manifest unknown")
 
     assert [1, 0] == [cluster.run("plan"), cluster.run("plan --resolve-image never")]
     assert "no node can get the image app:typo" in capsys.readouterr().err

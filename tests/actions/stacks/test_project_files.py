@@ -7,7 +7,7 @@ import pytest
 from meshswarm.actions.stacks.project import find_project, read
 from meshswarm.actions.stacks.project_files import in_words, look
 from meshswarm.cli.main import main
-from meshswarm.compose.convert.project_files import Entry, EntryKind, Taken
+from meshswarm.compose.convert.project_files import EntryKind, FolderEntry, Taken
 from meshswarm.compose.load import load_project
 from meshswarm.ids import node_id_of
 from meshswarm.mesh import keys
@@ -92,11 +92,11 @@ def test_a_folder_is_listed_with_what_is_in_it(tmp_path):
     (folder / "loop").symlink_to("..")
     os.mkfifo(folder / "pipe")
     found = (
-        Entry(kind=EntryKind.FOLDER),
-        Entry(path="bin", kind=EntryKind.FOLDER),
-        Entry(path="bin/run", kind=EntryKind.FILE, size=3, is_executable=True),
-        Entry(path="loop", kind=EntryKind.LINK, leads_to=".."),
-        Entry(path="pipe", kind=EntryKind.OTHER),
+        FolderEntry(kind=EntryKind.FOLDER),
+        FolderEntry(path="bin", kind=EntryKind.FOLDER),
+        FolderEntry(path="bin/run", kind=EntryKind.FILE, size=3, is_executable=True),
+        FolderEntry(path="loop", kind=EntryKind.LINK, leads_to=".."),
+        FolderEntry(path="pipe", kind=EntryKind.OTHER),
     )
     assert look(str(folder), 10) == found
     assert look(str(folder), 3) == found[:3]

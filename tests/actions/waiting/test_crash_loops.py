@@ -11,7 +11,7 @@ from attrs import evolve
 from meshswarm.actions.events import Event, ignore
 from meshswarm.actions.stacks.waiting_tasks import try_again, waiting
 from meshswarm.actions.waiting import wait as log_clock
-from meshswarm.actions.waiting.slots import READY_MS, Goal, crash_loops, progress
+from meshswarm.actions.waiting.slots import READY_MS, WaitGoal, crash_loops, progress
 from meshswarm.answers import TaskLines
 from meshswarm.cli.main import main
 from meshswarm.client import Client
@@ -164,7 +164,7 @@ def test_scaling_what_keeps_failing_ends_with_1(
 def test_a_failure_counts_only_once_all_others_are_ready(client: FakeClient, compose: str) -> None:
     """The web server of most stacks fails until its database answers."""
     main(["deploy", compose, "--name", "shop", "--detach"], client.connect)
-    goal = Goal(whole=frozenset({"shop_db", "shop_web"}))
+    goal = WaitGoal(whole=frozenset({"shop_db", "shop_web"}))
     view, failures = client.view, []
     while not crash_loops(slots := progress(view, goal)):
         failures += [slot.failures for slot in slots if slot.failures]

@@ -1,6 +1,6 @@
 """A wait says which revision a slot runs until its turn comes."""
 
-from meshswarm.actions.waiting.slots import Goal, progress
+from meshswarm.actions.waiting.slots import WaitGoal, progress
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import RestartService
 from meshswarm.store.view import View
@@ -18,7 +18,7 @@ def revised(view: View) -> View:
 
 
 def first_line(view: View) -> str:
-    return str(progress(view, Goal(whole=frozenset({WEB})))[0])
+    return str(progress(view, WaitGoal(whole=frozenset({WEB})))[0])
 
 
 def test_the_running_task_is_named_and_not_a_later_one_that_was_rejected() -> None:

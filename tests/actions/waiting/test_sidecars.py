@@ -2,7 +2,7 @@
 
 from attrs import evolve
 
-from meshswarm.actions.waiting.slots import Goal, SlotProgress, progress
+from meshswarm.actions.waiting.slots import SlotProgress, WaitGoal, progress
 from meshswarm.model.dependency import Dependency
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Task, TaskState
@@ -24,7 +24,7 @@ def client(replicas: int) -> Service:
 
 
 def said_of(view: View) -> dict[str, SlotProgress]:
-    return {slot.name: slot for slot in progress(view, Goal(whole=frozenset({"client"})))}
+    return {slot.name: slot for slot in progress(view, WaitGoal(whole=frozenset({"client"})))}
 
 
 def stopped(one: Task) -> Task:

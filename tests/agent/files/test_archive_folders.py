@@ -8,7 +8,7 @@ import pytest
 
 from meshswarm.agent.files import file_store as archive_folders
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.compose.convert.project_files import Entry, EntryKind, archive_of
+from meshswarm.compose.convert.project_files import EntryKind, FolderEntry, archive_of
 from meshswarm.model.file import FileForm, FileKind, FileUse
 
 
@@ -22,10 +22,10 @@ def seen(folder: Path) -> dict[str, object]:
 
 def test_a_folder_comes_out_as_it_went_in_and_replaces_the_one_before(tmp_path: Path) -> None:
     entries = (
-        Entry(path="bin", kind=EntryKind.FOLDER),
-        Entry(path="bin/run", kind=EntryKind.FILE, is_executable=True),
-        Entry(path="log", kind=EntryKind.LINK, leads_to="/dev/stdout"),
-        Entry(path="empty", kind=EntryKind.FOLDER),
+        FolderEntry(path="bin", kind=EntryKind.FOLDER),
+        FolderEntry(path="bin/run", kind=EntryKind.FILE, is_executable=True),
+        FolderEntry(path="log", kind=EntryKind.LINK, leads_to="/dev/stdout"),
+        FolderEntry(path="empty", kind=EntryKind.FOLDER),
     )
     place = tmp_path / "0"
     place.mkdir()

@@ -91,10 +91,10 @@ def replying(
 ) -> Iterator[socket.socket]:
     """Run a UDP server."""
 
-    def take(receiver: sockets.Receiver, data: bytes, sender: sockets.Sender) -> None:
+    def take(receiver: sockets.UdpReceiver, data: bytes, sender: sockets.Sender) -> None:
         for one in reply(data):
             receiver.reply(one, sender)
 
     server = bound(socket.SOCK_DGRAM, host, port)
-    with contextlib.closing(sockets.Receiver(server, take)):
+    with contextlib.closing(sockets.UdpReceiver(server, take)):
         yield server

@@ -59,13 +59,16 @@ def _check(port: int, path: str, **more: object) -> HttpCheck:
 async def test_a_get_is_well_by_its_status_and_nothing_else() -> None:
     with serving() as port:
         well = await probe_checks.get(_check(port, "/ok?x=1"), "127.0.0.1", port, 5.0)
-        assert probe_checks.Found(True, "/ok?x=1 answers 200 OK") == well
+        assert probe_checks.CheckResult(True, "/ok?x=1 answers 200 OK") == well
         ill = await probe_checks.get(_check(port, "/ill"), "127.0.0.1", port, 5.0)
-        assert probe_checks.Found(False, "/ill answers 503 Service Unavailable") == ill
+        assert probe_checks.CheckResult(False, "/ill answers 503 Service Unavailable") == ill
         wanted = _check(port, "/ill", status_low=503, status_high=503)
         assert (await probe_checks.get(wanted, "127.0.0.1", port, 5.0)).is_well
         hangs = await probe_checks.get(_check(port, "/hang"), "127.0.0.1", port, 0.05)
-        assert probe_checks.Found(False, f"no answer from 127.0.0.1:{port} within 0.05 s") == hangs
+        assert (
+            probe_checks.CheckResult(False, f"no answer from 127.0.0.1:{port} within 0.05 s")
+            == hangs
+        )
 
 
 async def test_what_speaks_no_http_is_not_well() -> None:

@@ -24,7 +24,7 @@ from meshswarm.model.standby import CopyState, Standby
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.vitals import Point, Requests
 from meshswarm.model.volume import HeldVolumes
-from meshswarm.reports.verdict import Caveat, Gap, Outcome
+from meshswarm.reports.verdict import Caveat, Gap, Survival
 from meshswarm.store.topics.backups import BeginRestores
 from tests.support.builders import NOW_MS
 from tests.support.clusters_shown import DAY_S, LED, LOST, calm, empty
@@ -333,7 +333,7 @@ def test_data_is_safe_only_if_the_verdict_says_so():
     good, caveat = SURVIVES["shop"], Caveat(Gap.IN_MEMORY, "redis saves rarely", "add a flag")
     assert SAFE == str(said(SURVIVES)[0])
     assert [NOT_YET, "The verdict on shop is not known yet."] == [*map(str, said({})[:2])]
-    assert NOT_YET == str(said({"shop": evolve(good, outcome=Outcome.FAILS)})[0])
+    assert NOT_YET == str(said({"shop": evolve(good, outcome=Survival.FAILS)})[0])
     first, reason, *_ = said({"shop": evolve(good, exceptions=(caveat,))})
     assert (NOT_YET, ("Except: redis saves rarely; add a flag.",)) == (str(first), reason.details)
 

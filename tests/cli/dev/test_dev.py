@@ -200,7 +200,7 @@ async def test_a_cancelled_supervisor_kills_slow_nodes_and_ends_their_tasks(
 ) -> None:
     told: list[str] = []
     monkeypatch.setattr(supervisor, "STOP_S", 0)
-    nodes = supervisor.Supervisor(files, told.append)
+    nodes = supervisor.NodeSupervisor(files, told.append)
     nodes.start(files.node("n1"))
     asyncio.current_task().cancel()
     with pytest.raises(asyncio.CancelledError):

@@ -30,7 +30,7 @@ from meshswarm.cli.main import main
 from meshswarm.errors import Denied, NotFound
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.mesh import keys
-from meshswarm.mesh.name_resolution import Found
+from meshswarm.mesh.name_resolution import LookupResult
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import KnownManager, Roster
 from meshswarm.node.datadir import DataDir
@@ -206,9 +206,9 @@ def test_a_key_that_others_can_read_and_missing_settings_are_found(tmp_path: Pat
 def test_nothing_waits_for_a_silent_name_server_or_a_frozen_engine(tmp_path: Path) -> None:
     answered = threading.Event()
 
-    def silent(_: str) -> Found:
+    def silent(_: str) -> LookupResult:
         answered.wait()
-        return Found(error="the test is over")
+        return LookupResult(error="the test is over")
 
     with FakeEngine(tmp_path / "engine.sock") as engine:
         engine.hang_all()

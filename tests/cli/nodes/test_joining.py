@@ -7,7 +7,7 @@ import pytest
 
 from meshswarm.cli.main import main
 from meshswarm.cli.nodes import new_node
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.errors import Denied, KeyRefused
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
@@ -23,7 +23,7 @@ def token_of(name):
     """A join token of a cluster with this manager."""
     key = keys.generate().public
     manager = Peer(name=name, role=PeerRole.MANAGER, public_key=key, address="127.0.0.1:1")
-    return JoinToken.new([manager]).line()
+    return TokenContent.new([manager]).line()
 
 
 def test_a_removed_host_hears_of_its_old_key(tmp_path, capsys, monkeypatch):

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.waiting.slots import Goal, is_reached, progress
+from meshswarm.actions.waiting.slots import WaitGoal, is_reached, progress
 from meshswarm.actions.waiting.wait import ending
 from meshswarm.cli.main import main
 from meshswarm.errors import Conflict, MeshswarmError, RolledBack
@@ -338,7 +338,7 @@ def until(view: View, holds: Callable[[View], bool]) -> View:
 def test_a_wait_goes_on_until_a_rollout_was_watched_for_long_enough() -> None:
     view = shop(monitor_s=20.0, parallelism=0)
     spec = evolve(view.find_service(WEB).spec, task=_other(view))
-    goal = Goal(whole=frozenset({WEB}), specs={WEB: spec.task})
+    goal = WaitGoal(whole=frozenset({WEB}), specs={WEB: spec.task})
     view = then(view, PutService(spec=spec))
     view = until(view, lambda v: all(s.state == "running" for s in progress(v, goal) if s.node))
     assert not is_reached(progress(view, goal))
@@ -352,7 +352,7 @@ def test_a_wait_for_a_slot_that_cannot_have_its_turn_says_so_at_once() -> None:
     view = shop(order=UpdateOrder.START_FIRST)
     task = evolve(_other(view), placement=Placement(max_replicas_per_node=1))
     view = then(view, PutService(spec=evolve(view.find_service(WEB).spec, task=task)))
-    goal = Goal(whole=frozenset({WEB}), specs={WEB: task})
+    goal = WaitGoal(whole=frozenset({WEB}), specs={WEB: task})
     assert [str(slot) for slot in progress(view, goal)] == [
         f"{WEB}.1 runs the replaced version on n1: its turn comes later",
         f"{WEB}.2 runs the replaced version on n2: its turn comes later",
@@ -364,7 +364,7 @@ def test_a_wait_for_a_slot_that_cannot_have_its_turn_says_so_at_once() -> None:
 
 
 def test_a_task_on_a_node_that_is_down_does_not_end_a_wait() -> None:
-    view, goal = shop(), Goal(whole=frozenset({WEB}))
+    view, goal = shop(), WaitGoal(whole=frozenset({WEB}))
     view = until(view, lambda v: is_reached(progress(v, goal)))
     node_id = view.find_node("n2").id
     view = then(view, SetNodeState(node_id=node_id, state=NodeState.DOWN, message="silent"))
@@ -377,7 +377,7 @@ def test_a_task_on_a_node_that_is_down_does_not_end_a_wait() -> None:
 
 def test_a_wait_for_what_somebody_else_has_replaced_ends() -> None:
     view = shop()
-    goal = Goal(whole=frozenset({WEB}), specs={WEB: view.find_service(WEB).spec.task})
+    goal = WaitGoal(whole=frozenset({WEB}), specs={WEB: view.find_service(WEB).spec.task})
     spec = evolve(view.find_service(WEB).spec, task=_other(view))
     ended = ending(then(view, PutService(spec=spec)), goal)
     assert isinstance(ended, Conflict)
@@ -386,7 +386,7 @@ def test_a_wait_for_what_somebody_else_has_replaced_ends() -> None:
 def test_a_wait_for_a_rollback_goes_on_until_that_is_over() -> None:
     view = shop(failure_action=FailureAction.ROLLBACK)
     spec = evolve(view.find_service(WEB).spec, task=_other(view, "crash"))
-    goal = Goal(whole=frozenset({WEB}), specs={WEB: spec.task})
+    goal = WaitGoal(whole=frozenset({WEB}), specs={WEB: spec.task})
     view = then(view, PutService(spec=spec))
     service_id = view.find_service(WEB).id
     view = until(view, lambda v: v.rollouts[service_id].phase.goes_back)
@@ -407,7 +407,7 @@ def test_a_task_that_runs_on_beside_one_that_failed_is_what_its_slot_has() -> No
     view = until(view, lambda v: v.rollouts[service_id].phase is RolloutPhase.PAUSED)
     view = then(view, RollBackService(service_id=service_id, revision=1))
     view = until(view, lambda v: v.rollouts[service_id].phase is RolloutPhase.ROLLED_BACK)
-    goal = Goal(whole=frozenset({WEB}), specs={WEB: view.find_service(WEB).spec.task})
+    goal = WaitGoal(whole=frozenset({WEB}), specs={WEB: view.find_service(WEB).spec.task})
     assert is_reached(progress(view, goal))
 
 
@@ -417,15 +417,15 @@ def test_scaling_waits_for_no_rollout() -> None:
     view = then(view, PutService(spec=spec))
     service_id = view.find_service(WEB).id
     view = until(view, lambda v: v.rollouts[service_id].phase is RolloutPhase.PAUSED)
-    patient = Goal(whole=frozenset({WEB}))
+    patient = WaitGoal(whole=frozenset({WEB}))
     ended = ending(view, patient)
     assert isinstance(ended, MeshswarmError)
     assert ended.hint == (
         f"meshswarm why {WEB}; then meshswarm service resume {WEB}, or meshswarm rollback {WEB}"
     )
-    beside = Goal(whole=frozenset({WEB, "shop_late"}), is_step=True)  # another is not there yet
+    beside = WaitGoal(whole=frozenset({WEB, "shop_late"}), is_step=True)  # another is not there yet
     assert (ending(view, beside), is_reached(progress(view, beside))) == (None, False)
-    scaled = Goal(whole=frozenset({WEB}), any_revision=True)
+    scaled = WaitGoal(whole=frozenset({WEB}), any_revision=True)
     assert ending(view, scaled) is None
     until(view, lambda v: is_reached(progress(v, scaled)))
 

@@ -7,7 +7,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.waiting import wait as waits
-from meshswarm.actions.waiting.slots import Goal, SlotProgress, is_reached, progress
+from meshswarm.actions.waiting.slots import SlotProgress, WaitGoal, is_reached, progress
 from meshswarm.cli.main import main
 from meshswarm.cli.terminal.options import seconds_of
 from meshswarm.errors import Unavailable, WaitTimedOut
@@ -309,14 +309,14 @@ def test_the_context_comes_from_the_option_or_the_environment(
 
 # --- what a rollout still lacks -------------------------------------------------------------------
 
-WEB = Goal(whole=frozenset({"shop_web"}), now_ms=SINCE_MS + 60_000)
+WEB = WaitGoal(whole=frozenset({"shop_web"}), now_ms=SINCE_MS + 60_000)
 
 
 def shop(replicas: int = 1) -> View:
     return with_stack(cluster_of("n1", "n2"), stack("shop", web=replicas))
 
 
-def lines(view: View, goal: Goal = WEB) -> list[str]:
+def lines(view: View, goal: WaitGoal = WEB) -> list[str]:
     return [str(slot) for slot in progress(view, goal)]
 
 
@@ -385,7 +385,7 @@ def test_a_global_service_has_a_slot_on_every_ready_node() -> None:
 
 
 def test_a_removed_service_is_gone_when_its_tasks_have_ended() -> None:
-    goal = Goal(gone=frozenset({"shop_web"}))
+    goal = WaitGoal(gone=frozenset({"shop_web"}))
     view = with_task(shop(), "shop_web", 1, "n1", TaskState.RUNNING)
     view = then(view, RemoveStack(name="shop"))
     assert lines(view, goal) == ["shop_web.1 stopping on n1"]

@@ -6,7 +6,7 @@ from attrs import evolve
 from rich.console import Console
 
 from meshswarm.actions.waiting.lines import Lines, services_of
-from meshswarm.actions.waiting.slots import Goal, SlotProgress, progress
+from meshswarm.actions.waiting.slots import SlotProgress, WaitGoal, progress
 from meshswarm.cli.terminal.progress import drawn
 from meshswarm.model.node import Availability
 from meshswarm.store.commands import UpdateNode
@@ -159,5 +159,5 @@ def test_a_database_that_a_drain_stops_at_once_is_not_called_gone():
     world, lines = StandbyWorld.with_db(), Lines(most=20)
     world.propose(UpdateNode(node_id=A.id, availability=Availability.DRAIN))
     world.control()
-    lines.after(progress(world.view, Goal(empty=frozenset([A.id]))))
+    lines.after(progress(world.view, WaitGoal(empty=frozenset([A.id]))))
     assert ["db.1 has left a"] == lines.after([])

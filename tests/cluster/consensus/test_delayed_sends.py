@@ -6,7 +6,7 @@ import pytest
 
 from meshswarm.cluster.consensus.delayed_sends import NOTICE_S, DelayedSends
 from meshswarm.ids import Index
-from meshswarm.raft.types import News
+from meshswarm.raft.types import PeerNews
 
 
 class World:
@@ -21,14 +21,14 @@ class World:
     def call_later(self, delay: float, callback: Callable[[], None]) -> None:
         self._timers.append((self._now + delay / NOTICE_S, callback))
 
-    def _tell(self, news: News) -> None:
+    def _tell(self, news: PeerNews) -> None:
         self.reported.append((round(self._now, 3), news.commit))
 
     def commit(self, index: int) -> None:
-        self.notices.look(News(Index(index), Index(index), 0))
+        self.notices.look(PeerNews(Index(index), Index(index), 0))
 
     def append(self, committed: int, last: int) -> None:
-        self.notices.look(News(Index(committed), Index(last), 0))
+        self.notices.look(PeerNews(Index(committed), Index(last), 0))
 
     def until(self, end: float) -> None:
         while due := [timer for timer in self._timers if timer[0] <= end + 1e-9]:
@@ -101,7 +101,7 @@ def test_telling_one_index_may_find_a_newer_one() -> None:
     world.commit(1)
     tell = world._tell
 
-    def tell_and_commit(news: News) -> None:
+    def tell_and_commit(news: PeerNews) -> None:
         tell(news)
         if news.commit == 1:
             world.commit(2)

@@ -21,11 +21,11 @@ from meshswarm.cluster.consensus.divergence import Divergence
 from meshswarm.cluster.consensus.divergence_note import read_note
 from meshswarm.cluster.consensus.state_hash import (
     SAMPLED_EVERY,
+    Agreement,
     Comparison,
     Fingerprint,
     Kind,
     RollingHash,
-    Verdict,
     state_fingerprint,
 )
 from meshswarm.cluster.journal.check import inspect
@@ -171,7 +171,7 @@ def test_a_majority_of_the_voters_decides(
         for node in sorted(digests, reverse=mine_comes_last):
             fingerprint = Fingerprint(Kind.STATE, Index(7), digests[node])
             verdict = comparison.add(node, fingerprint, voters)
-        assert verdict == Verdict(
+        assert verdict == Agreement(
             index=Index(7),
             differing=frozenset(differing),
             agreeing=frozenset(digests.keys() - differing - {A}),

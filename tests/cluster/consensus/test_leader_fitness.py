@@ -10,7 +10,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cluster.consensus.leader_fitness import LeaderFitness
-from meshswarm.cluster.journal.disk import DiskWatch
+from meshswarm.cluster.journal.disk import JournalDisk
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.errors import Corrupt, NoRoom, Unavailable
 from meshswarm.ids import NodeId
@@ -255,7 +255,7 @@ class _Leading:
         self.script = Script()
         self.run(f"nodes {nodes}", "elect a")
         self.core = self.script._world.nodes[NodeId("a")].running
-        self.disk = DiskWatch(tmp_path, min_free_bytes)
+        self.disk = JournalDisk(tmp_path, min_free_bytes)
         self.said: list[str] = []
         self.fitness = LeaderFitness(
             self.core,

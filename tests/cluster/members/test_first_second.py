@@ -11,7 +11,7 @@ from meshswarm.actions.clients import new_link
 from meshswarm.actions.nodes.members import add_member, create_token
 from meshswarm.client import connected
 from meshswarm.cluster.members import first_tokens, member_changes
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.mesh import keys
@@ -161,7 +161,7 @@ async def test_a_printed_token_waits_for_the_first_leader(tmp_path, monkeypatch)
         await cluster.all_listen()
         for manager in cluster.members:
             await manager.stop()
-        token, pair = JoinToken.new([first.peer]), keys.generate()
+        token, pair = TokenContent.new([first.peer]), keys.generate()
         first_tokens.save(tmp_path, [token.command(NodeRole.WORKER)])
         first.start()
         await until(lambda: first.manager_node is not None)

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.errors import Denied
 from meshswarm.model.node import NodeRole
 from tests.cluster.test_refusals import STEADY, join, propose
@@ -19,7 +19,7 @@ async def test_an_expired_token_does_not_join_although_the_last_entry_is_older(
 ) -> None:
     async with managers(tmp_path, settings=evolve(STEADY, clock_step_ms=0)) as cluster:
         leader = await cluster.leads()
-        short, lasting = (JoinToken.new([leader.peer]) for _ in range(2))
+        short, lasting = (TokenContent.new([leader.peer]) for _ in range(2))
         await propose(leader, lasting.command(NodeRole.WORKER))
         await propose(leader, short.command(NodeRole.WORKER, lifetime_s=HOUR_S))
         later_ms = leader.manager_node.proposals.log_time_ms() + 1_500 * HOUR_S
@@ -43,7 +43,7 @@ async def test_unknown_keys_are_refused_once_the_last_token_has_expired(
         )  # the last change of a start
         leader.manager_node.proposals.log_time_ms()
         leader.manager_node.proposals.clock._offset_ms += 1_000 * log_ahead_s
-        token = JoinToken.new([leader.peer])
+        token = TokenContent.new([leader.peer])
         await propose(leader, token.command(NodeRole.WORKER, lifetime_s=0.5))
         feeds = [member.manager_node.driver.feed for member in cluster.members]
         await until(lambda: all(token.id in feed.view.join_tokens for feed in feeds))

@@ -5,7 +5,12 @@ import tarfile
 
 import pytest
 
-from meshswarm.compose.convert.project_files import MAX_ENTRIES, MAX_FILE_BYTES, Entry, EntryKind
+from meshswarm.compose.convert.project_files import (
+    MAX_ENTRIES,
+    MAX_FILE_BYTES,
+    EntryKind,
+    FolderEntry,
+)
 from meshswarm.compose.load import load_project
 from meshswarm.compose.project import Asked, find
 from meshswarm.errors import Invalid
@@ -18,14 +23,15 @@ NGINX = {"nginx.conf": b"events {}", "html/index.html": b"<h1>", "html/img/a.svg
 def entries(files, path):
     """List the entries of `path` if these are all files below /p."""
     if path in files:
-        return (Entry(kind=EntryKind.FILE, size=len(files[path])),)
+        return (FolderEntry(kind=EntryKind.FILE, size=len(files[path])),)
     below = {name.removeprefix(f"{path}/") for name in files if name.startswith(f"{path}/")}
     folders = {one.rpartition("/")[0] for one in below if "/" in one}
-    found = [Entry(path=one, kind=EntryKind.FOLDER) for one in folders]
+    found = [FolderEntry(path=one, kind=EntryKind.FOLDER) for one in folders]
     found += [
-        Entry(path=one, kind=EntryKind.FILE, size=len(files[f"{path}/{one}"])) for one in below
+        FolderEntry(path=one, kind=EntryKind.FILE, size=len(files[f"{path}/{one}"]))
+        for one in below
     ]
-    return (Entry(kind=EntryKind.FOLDER), *found) if found else ()
+    return (FolderEntry(kind=EntryKind.FOLDER), *found) if found else ()
 
 
 def deployed(volumes, files=NGINX, *, service="", before="", look=None):
@@ -136,7 +142,7 @@ def test_what_is_too_large_for_configs_is_left_to_the_deploy(files, mode, kind):
 
 
 def test_an_empty_folder_keeps_owner_and_mode_and_gets_nothing_from_the_image():
-    empty = (Entry(kind=EntryKind.FOLDER, mode=0o777, owner=(2000, 2001)),)
+    empty = (FolderEntry(kind=EntryKind.FOLDER, mode=0o777, owner=(2000, 2001)),)
     loaded = deployed(["./data:/data"], look=lambda *_: empty)
     assert loaded.spec.services[0].task.mounts[0].no_copy
     with tarfile.open(fileobj=io.BytesIO(loaded.files[0].data)) as archive:
@@ -144,7 +150,7 @@ def test_an_empty_folder_keeps_owner_and_mode_and_gets_nothing_from_the_image():
 
 
 def test_a_pipe_is_refused():
-    pipe = (Entry(kind=EntryKind.OTHER),)
+    pipe = (FolderEntry(kind=EntryKind.OTHER),)
     assert "neither file nor folder" in fault("./d:/d:ro", look=lambda *_: pipe)
 
 

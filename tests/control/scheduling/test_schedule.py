@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from meshswarm.control.scheduling.loads import Load
-from meshswarm.control.scheduling.score import Score, Standing
+from meshswarm.control.scheduling.score import NodeScores, Score
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Port
 from meshswarm.model.node import Node, NodeState
@@ -109,12 +109,12 @@ def test_a_group_judges_each_node_once_and_then_only_those_taken(
 ) -> None:
     judged: list[str] = []
 
-    def counted(standing: Standing, one: Node, load: Load, placed: int = 0) -> Score:
+    def counted(standing: NodeScores, one: Node, load: Load, placed: int = 0) -> Score:
         judged.append(one.name)
         return real_score(standing, one, load, placed)
 
-    real_score = Standing.score
-    monkeypatch.setattr(Standing, "score", counted)
+    real_score = NodeScores.score
+    monkeypatch.setattr(NodeScores, "score", counted)
     nodes = [node(f"n{number}", cpus=100) for number in range(50)]
     web: Service = service("web", replicas=replicas)
     assert len(of_kind(decided(view(nodes, [web])), CreateTask)) == replicas

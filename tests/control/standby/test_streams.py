@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.hosts.health import Health
+from meshswarm.actions.hosts.health import ClusterHealth
 from meshswarm.actions.hosts.reboot import unrest
 from meshswarm.cluster.members.member_changes import gone
 from meshswarm.control.nodes.liveness import LivenessPolicy
@@ -210,7 +210,7 @@ def test_a_drained_node_serves_again_if_the_new_primary_is_lost_before_the_next_
     world.take_last_snapshot()
     world.offer(B)
     world.do(naming(world, A))
-    reasons = unrest(Health(world.view, []), world.view)
+    reasons = unrest(ClusterHealth(world.view, []), world.view)
     assert ["a standby of data is being replaced"] == list(reasons)
 
     world.kill(B)

@@ -8,7 +8,7 @@ from attrs import evolve
 from meshswarm.cli.autoscale.status import verdicts_of
 from meshswarm.client import connected
 from meshswarm.features.autoscale.leader import autoscaler
-from meshswarm.features.autoscale.leader.source import Source
+from meshswarm.features.autoscale.leader.source import MetricSource
 from meshswarm.ids import ServiceId
 from meshswarm.model.autoscale import Autoscale, Measures, Metric, Reading, Target
 from meshswarm.model.service import Service
@@ -20,7 +20,7 @@ SETTING = Autoscale(min=0, max=4, targets=(Target(metric=Metric.CONNECTIONS, val
 WEB = PutService(spec=evolve(idle_service("web").spec, autoscale=SETTING))
 
 
-class Connections(Source):
+class Connections(MetricSource):
     """Reports the same number for each service."""
 
     def __init__(self, number: int) -> None:

@@ -8,7 +8,7 @@ from attrs import evolve
 
 from meshswarm.features.autoscale.decide.limits import limits_at
 from meshswarm.features.autoscale.decide.needs import History
-from meshswarm.features.autoscale.decide.rule import Verdict, decide
+from meshswarm.features.autoscale.decide.rule import ScalingDecision, decide
 from meshswarm.features.autoscale.decide.supply import Supply
 from meshswarm.ids import ServiceId
 from meshswarm.model.autoscale import (
@@ -44,7 +44,7 @@ class Service:
         self.supply = Supply(**{"replicas": replicas, "serving": replicas, **supply})
         self.history, self.now_ms = History(), MONDAY_MS
 
-    def watch(self, measures: Measures, seconds: int = 2) -> Verdict:
+    def watch(self, measures: Measures, seconds: int = 2) -> ScalingDecision:
         for _ in range(0, seconds, 2):
             self.now_ms += 2_000
             verdict, self.history = decide(

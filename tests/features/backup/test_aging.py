@@ -13,7 +13,7 @@ from meshswarm.features.backup.decide import wal
 from meshswarm.features.backup.decide.snapshots import (
     MARK,
     MAX_LISTED,
-    Snapshot,
+    RepositorySnapshot,
     clutter,
     tidying,
 )
@@ -47,7 +47,7 @@ def night_of_a_database(world, day):
             id=f"w{end:07}", line="x", timeline=1, start=10 * day, end=end, until_ms=0
         )
         batch = evolve(batch, until_ms=world.now_ms)
-        world.snapshots.append(Snapshot(id=batch.id, series="s", backup="", batch=batch))
+        world.snapshots.append(RepositorySnapshot(id=batch.id, series="s", backup="", batch=batch))
     world.do(BeginBackup())
     row, based = backups.backup_under_way(world.view), day - day % 7
     recovery = evolve(BASE, start=10 * based + 1, position=10 * day + 10)
@@ -56,7 +56,9 @@ def night_of_a_database(world, day):
     for part in (base, state):
         world.do(RecordPart(backup=row.id, part=part))
         if part is state or based == day:
-            saved = Snapshot(id=part.snapshot, series="s", backup=row.id, is_state=part is state)
+            saved = RepositorySnapshot(
+                id=part.snapshot, series="s", backup=row.id, is_state=part is state
+            )
             world.snapshots.append(saved)
     work = tidying(world.view, world.snapshots)
     world.snapshots = [one for one in world.snapshots if one.id not in work.snapshots]
@@ -72,7 +74,9 @@ def test_a_database_leaves_only_the_snapshots_that_its_backups_need(days, has_un
     world = World()
     if has_unlisted:
         name = backup_id(world.now_ms + 5 * DAY_MS // 2)
-        world.snapshots = [Snapshot(id="u", series="s", backup=name, is_state=True, saved=name)]
+        world.snapshots = [
+            RepositorySnapshot(id="u", series="s", backup=name, is_state=True, saved=name)
+        ]
 
     for day in range(days):
         night_of_a_database(world, day)
@@ -104,7 +108,9 @@ def shipments(days):
 
 def test_with_keep_all_three_weeks_of_superseded_wal_are_a_problem_with_its_remedy():
     def complaint(days):
-        return clutter([Snapshot(id="", series="s", backup="", batch=x) for x in shipments(days)])
+        return clutter(
+            [RepositorySnapshot(id="", series="s", backup="", batch=x) for x in shipments(days)]
+        )
 
     world = World(keep=None)
     world.do(BeginBackup())

@@ -14,7 +14,7 @@ from meshswarm.cluster.keys.secret_encryption import Sealed
 from meshswarm.cluster.manager_node import Identity, ManagerNode, Restored
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.features.backup.file import BackupReader
-from meshswarm.features.backup.keys import Secret
+from meshswarm.features.backup.keys import BackupSecret
 from meshswarm.features.backup.restoring import restore
 from meshswarm.formats.encryption.key_file import wrapping_key
 from meshswarm.ids import ClusterId, Index
@@ -126,7 +126,7 @@ async def test_a_new_manager_begins_with_exactly_that_state_and_opens_its_secret
         assert 0 == await cluster.command("cluster", "backup", str(file), key_file)
         views[manager_node.driver.feed.view.index] = manager_node.driver.feed.view
     with file.open("rb") as data:
-        reader = BackupReader(data, Secret.key_file(b"k" * 32))
+        reader = BackupReader(data, BackupSecret.key_file(b"k" * 32))
         slices = list(reader.slices())
     async with managers(tmp_path / "new", count=1) as cluster:
         (first,) = cluster.members

@@ -7,7 +7,13 @@ from meshswarm.actions.backups.restoring import described, planned
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.features.backup.decide import orders
 from meshswarm.features.backup.decide.restores import plan_drills
-from meshswarm.features.backup.decide.snapshots import Snapshot, Tidying, achieved, judged, tidying
+from meshswarm.features.backup.decide.snapshots import (
+    RepositorySnapshot,
+    Tidying,
+    achieved,
+    judged,
+    tidying,
+)
 from meshswarm.features.backup.decide.trials import trial_spec
 from meshswarm.model.backup import EXCLUDE, BackupPlan, Keep, Part, PartKind, RestorePhase
 from meshswarm.model.network import NetworkMode, Port
@@ -51,7 +57,9 @@ class World(StandbyWorld):
             else:
                 self.count += 1
                 part = evolve(part, snapshot=f"{self.count:08}", size_bytes=size_bytes)
-                self.snapshots.append(Snapshot(id=f"{part.snapshot}ff", series="s", backup=row.id))
+                self.snapshots.append(
+                    RepositorySnapshot(id=f"{part.snapshot}ff", series="s", backup=row.id)
+                )
             self.do(commands.RecordPart(backup=row.id, part=judged(self.view, row, part)))
         work = tidying(self.view, self.snapshots)
         self.snapshots = [one for one in self.snapshots if one.id not in work.snapshots]
@@ -116,10 +124,10 @@ def test_only_own_snapshots_of_known_backups_are_removed_and_lost_ones_are_noted
     world = World()
     first = world.back_up()
     foreign = [
-        Snapshot(id="a", series="other", backup=first),
-        Snapshot(id="b", series="s", backup=""),
+        RepositorySnapshot(id="a", series="other", backup=first),
+        RepositorySnapshot(id="b", series="s", backup=""),
     ]
-    world.snapshots = [*foreign, Snapshot(id="interrupted", series="s", backup=first)]
+    world.snapshots = [*foreign, RepositorySnapshot(id="interrupted", series="s", backup=first)]
     work = tidying(world.view, world.snapshots)
     assert (work.snapshots, len(work.lost)) == (("interrupted",), 2)
     world.do(commands.ForgetBackups(lost=work.lost))

@@ -9,14 +9,14 @@ from hypothesis import strategies as st
 from meshswarm.cluster.consensus.state_hash import state_fingerprint
 from meshswarm.errors import Corrupt, Denied, Invalid, MeshswarmError
 from meshswarm.features.backup.file import BackupReader, BackupWriter, Contents, Ending
-from meshswarm.features.backup.keys import Effort, Secret, keys_of, new_keys
+from meshswarm.features.backup.keys import BackupSecret, Effort, keys_of, new_keys
 from meshswarm.features.backup.leader import key_process
 from meshswarm.ids import ClusterId, Index, Term
 from meshswarm.store.view_encoding import view_of_slices, view_slices
 from tests.support.fake_cluster import cluster_of
 
-KEY_FILE = Secret.key_file(b"k" * 32)
-PASSPHRASE = Secret.passphrase(b"correct horse")
+KEY_FILE = BackupSecret.key_file(b"k" * 32)
+PASSPHRASE = BackupSecret.passphrase(b"correct horse")
 QUICK = Effort(operations=1, memory_bytes=8192)
 VIEW = cluster_of("n1", "n2", "n3")
 CONTENTS = Contents(
@@ -29,7 +29,7 @@ CONTENTS = Contents(
 )
 
 
-def written(secret: Secret = KEY_FILE, slices: tuple[bytes, ...] | None = None) -> bytes:
+def written(secret: BackupSecret = KEY_FILE, slices: tuple[bytes, ...] | None = None) -> bytes:
     """A backup of these slices, or of `VIEW`."""
     out = io.BytesIO()
     writer = BackupWriter(out, *new_keys(secret, QUICK), CONTENTS)
@@ -40,7 +40,9 @@ def written(secret: Secret = KEY_FILE, slices: tuple[bytes, ...] | None = None) 
     return out.getvalue()
 
 
-def read(data: bytes, secret: Secret = KEY_FILE) -> tuple[Contents, list[bytes], Ending | None]:
+def read(
+    data: bytes, secret: BackupSecret = KEY_FILE
+) -> tuple[Contents, list[bytes], Ending | None]:
     reader = BackupReader(io.BytesIO(data), secret)
     return reader.contents, list(reader.slices()), reader.ending
 
@@ -49,7 +51,7 @@ WHOLE = written()
 
 
 @pytest.mark.parametrize("secret", [KEY_FILE, PASSPHRASE])
-def test_a_backup_has_the_state_and_its_fingerprint(secret: Secret) -> None:
+def test_a_backup_has_the_state_and_its_fingerprint(secret: BackupSecret) -> None:
     contents, slices, ending = read(written(secret), secret)
     assert CONTENTS == contents
     assert VIEW == view_of_slices(slices)
@@ -59,18 +61,18 @@ def test_a_backup_has_the_state_and_its_fingerprint(secret: Secret) -> None:
 
 def test_nothing_else_opens_it() -> None:
     with pytest.raises(Denied, match="another key file"):
-        read(WHOLE, Secret.key_file(b"x" * 32))
+        read(WHOLE, BackupSecret.key_file(b"x" * 32))
     with pytest.raises(Denied, match="opened with a key file"):
         read(WHOLE, PASSPHRASE)
     with pytest.raises(Denied, match="opened with a passphrase"):
         read(written(PASSPHRASE), KEY_FILE)
     with pytest.raises(Denied, match="another passphrase"):
-        read(written(PASSPHRASE), Secret.passphrase(b"correct hose"))
+        read(written(PASSPHRASE), BackupSecret.passphrase(b"correct hose"))
     for content in (b"", b"k" * 31, b"k" * 5000):
         with pytest.raises(Invalid):
-            Secret.key_file(content)
+            BackupSecret.key_file(content)
     with pytest.raises(Invalid):
-        Secret.passphrase(b"")
+        BackupSecret.passphrase(b"")
 
 
 def test_a_file_that_is_no_backup_is_named_as_such() -> None:

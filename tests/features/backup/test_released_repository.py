@@ -17,7 +17,7 @@ from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.features.backup import repository
 from meshswarm.features.backup.agent.fetching import Fetcher
 from meshswarm.features.backup.file import BackupReader
-from meshswarm.features.backup.keys import Secret
+from meshswarm.features.backup.keys import BackupSecret
 from meshswarm.features.backup.restic import Restic
 from meshswarm.model.backup import PLAN, PartKind, Restore
 from meshswarm.model.backup_messages import Repository
@@ -72,7 +72,7 @@ async def test_the_nodes_keep_their_key_and_list_each_part(restic, view, tmp_pat
 
 async def test_the_state_comes_back_whole(release, restic, view):
     saved = await saved_state(restic.repository, None)
-    reader = BackupReader(io.BytesIO(saved.file), Secret.passphrase(PASSPHRASE.encode()))
+    reader = BackupReader(io.BytesIO(saved.file), BackupSecret.passphrase(PASSPHRASE.encode()))
     state = view_of_slices(reader.slices())
     digest = hashlib.blake2b(b"".join(view_slices(state)), digest_size=16).hexdigest()
     assert (saved.backup, (state.index, digest)) == (max(view.backups), STATES[release])

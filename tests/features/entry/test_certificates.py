@@ -15,7 +15,7 @@ import pytest
 from meshswarm.cluster.manager_node import Identity
 from meshswarm.errors import Denied
 from meshswarm.features.backup.file import BackupReader
-from meshswarm.features.backup.keys import Secret
+from meshswarm.features.backup.keys import BackupSecret
 from meshswarm.features.backup.restoring import restore
 from meshswarm.features.entry.decide.orders import due
 from meshswarm.features.entry.leader.acme_program import result_of
@@ -87,7 +87,7 @@ async def test_a_restored_cluster_gives_its_keys_only_to_nodes_with_an_entry(
         await old.propose(PutCertificate(certificate=Certificate(name="a.test", issued=issued)))
         assert 0 == await cluster.command("cluster", "backup", str(file), f"--key-file={key_file}")
     with file.open("rb") as data:
-        reader = BackupReader(data, Secret.key_file(b"k" * 32))
+        reader = BackupReader(data, BackupSecret.key_file(b"k" * 32))
         slices = list(reader.slices())
     async with managers(tmp_path / "new", count=1) as cluster:
         new = await cluster.leads()

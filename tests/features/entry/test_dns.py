@@ -9,8 +9,8 @@ from meshswarm.features.entry.decide.dns import (
     GRACE_MS,
     LABEL,
     STEADY_MS,
-    Goal,
-    Target,
+    DnsGoal,
+    DnsTarget,
     goal_of,
     judged,
     observed,
@@ -185,7 +185,7 @@ def test_an_address_without_a_spare_is_an_obstacle():
 
 ADDRESSES = st.sampled_from([A1, A2, A3, "10.0.0.1", "2001:db8::1", "2001:db8::2"])
 TARGETS = st.builds(
-    Target,
+    DnsTarget,
     addresses=st.lists(ADDRESSES, max_size=3).map(tuple),
     keeps=st.booleans(),
     is_fit=st.booleans(),
@@ -195,8 +195,8 @@ TARGETS = st.builds(
 
 @example(
     [
-        Target(addresses=(A1,), keeps=True, is_fit=True, is_steady=True),
-        Target(addresses=(A1, A2), keeps=True, is_fit=True, is_steady=False),
+        DnsTarget(addresses=(A1,), keeps=True, is_fit=True, is_steady=True),
+        DnsTarget(addresses=(A1, A2), keeps=True, is_fit=True, is_steady=False),
     ],
     {A2},
 )
@@ -206,7 +206,9 @@ def test_no_type_is_emptied_or_added_and_a_second_look_changes_nothing(targets, 
     targets = [
         evolve(x, keeps=x.keeps or x.is_fit, is_steady=x.is_steady and x.is_fit) for x in targets
     ]
-    goal = Goal(dns=DNS, domains=(SHOP,), targets=tuple(targets), own=own, mesh_names=frozenset())
+    goal = DnsGoal(
+        dns=DNS, domains=(SHOP,), targets=tuple(targets), own=own, mesh_names=frozenset()
+    )
     after = judged(SHOP, of_shop(*present), goal, ()).wanted
     assert of_shop(*present)[SHOP].keys() == of_shop(*after)[SHOP].keys()
     assert set(after) <= own if present <= own else set(after) == present

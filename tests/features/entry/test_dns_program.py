@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.entry.decide.dns import Goal, Target
+from meshswarm.features.entry.decide.dns import DnsGoal, DnsTarget
 from meshswarm.features.entry.leader.dns_program import Look, report_of, set_challenge
 from tests.support.dns_providers import TOKEN, ZONE, Bind, RefusalError, addresses, bind, cloudflare
 
@@ -38,11 +38,13 @@ def look(dns, *serving, domains=(SHOP,), token=TOKEN, writes=True, former=()):
     """Look at the provider for a cluster of three nodes, of which these numbers serve."""
     own = {number: (f"203.0.113.{number}", f"2001:db8::{number}") for number in (1, 2, 3)}
     targets = tuple(
-        Target(addresses=both, **dict.fromkeys(("keeps", "is_fit", "is_steady"), number in serving))
+        DnsTarget(
+            addresses=both, **dict.fromkeys(("keeps", "is_fit", "is_steady"), number in serving)
+        )
         for number, both in own.items()
     )
     every = frozenset(one for both in own.values() for one in both)
-    goal = Goal(dns=dns, domains=domains, targets=targets, own=every, mesh_names=frozenset())
+    goal = DnsGoal(dns=dns, domains=domains, targets=targets, own=every, mesh_names=frozenset())
     return report_of(Look(goal=goal, token=f"{token}\n".encode(), writes=writes, former=former))
 
 

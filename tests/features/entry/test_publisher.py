@@ -38,7 +38,7 @@ from meshswarm.features.entry.decide.traefik import (
 )
 from meshswarm.model.entry import EntrySettings
 from meshswarm.model.network import Wire
-from meshswarm.network.endpoints import Endpoint, Standing
+from meshswarm.network.endpoints import Standing, TaskEndpoint
 from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
 from meshswarm.store.persistent_map import Map
 from tests.support.dev import eventually
@@ -50,7 +50,7 @@ from tools.with_engine import traefik
 pytestmark = pytest.mark.traefik
 
 HERE = "127.0.0.1"
-TASK = Endpoint(task_id="t", service_id="s", node_id="n", slot=1, standing=Standing.SERVING)
+TASK = TaskEndpoint(task_id="t", service_id="s", node_id="n", slot=1, standing=Standing.SERVING)
 TYPO = "middlewares.m.redirectschema.scheme=https"
 
 

@@ -7,7 +7,7 @@ from attrs import evolve
 from meshswarm.features.entry.agent import relay
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import Port
-from meshswarm.network.endpoints import Endpoint, Standing
+from meshswarm.network.endpoints import Standing, TaskEndpoint
 from meshswarm.network.routes import ServiceRoute, routes_of
 from meshswarm.store.persistent_map import Map
 from tests.features.entry.test_address import ADDRESS, N1, N2, cluster, drained
@@ -15,7 +15,7 @@ from tests.features.entry.test_address import ADDRESS, N1, N2, cluster, drained
 
 def with_entry(view):
     service = ServiceRoute(id="e", name=ENTRY, ports=(Port(target=8080, published=80),))
-    task = Endpoint(task_id="t", service_id="e", node_id=N1, slot=0, standing=Standing.LEAVING)
+    task = TaskEndpoint(task_id="t", service_id="e", node_id=N1, slot=0, standing=Standing.LEAVING)
     return evolve(routes_of(view), services=Map(e=service), tasks=Map(t=task))
 
 

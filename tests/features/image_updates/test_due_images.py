@@ -13,7 +13,7 @@ from meshswarm.errors import Conflict
 from meshswarm.features.alerts.decide.conditions import troubles
 from meshswarm.features.image_updates.decide import DAY_MS, due_checks, due_releases
 from meshswarm.model.alert import AlertKind
-from meshswarm.model.registry import RegistryAnswer, RegistryLogin, Verdict
+from meshswarm.model.registry import AnswerKind, RegistryAnswer, RegistryLogin
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.vitals import TIMEZONE, UPDATE, WINDOW, Observation
@@ -31,7 +31,7 @@ from tests.support.model_world import ModelWorld
 OLD, NEW, HOUR_MS = f"sha256:{'1' * 64}", f"sha256:{'2' * 64}", 3_600_000
 AUTO = {UPDATE: "auto", WINDOW: "* 12 * * *", TIMEZONE: "Asia/Tokyo"}
 MIDNIGHT_MS = 30_000 * DAY_MS
-DENIED = RegistryAnswer(Verdict.DENIED, "no")
+DENIED = RegistryAnswer(AnswerKind.DENIED, "no")
 
 
 def state(labels, **seen):
@@ -75,7 +75,7 @@ def test_a_stack_under_git_is_only_told():
 
 async def test_one_missing_answer_does_not_cost_the_days_check(monkeypatch):
     silent = Unresolved(
-        image="web:1", answer=RegistryAnswer(Verdict.NO_ANSWER, "late"), fallback=OLD
+        image="web:1", answer=RegistryAnswer(AnswerKind.NO_ANSWER, "late"), fallback=OLD
     )
     answers = [({"shop_web": OLD}, [silent]), ({"shop_web": NEW}, [])]
     monkeypatch.setattr(updates, "resolve_digests", AsyncMock(side_effect=answers))
@@ -138,7 +138,7 @@ async def test_a_service_that_starts_after_a_new_login_brings_no_old_alert_back(
 
 
 async def test_a_registry_whose_limit_is_used_up_is_not_asked_again_that_day(monkeypatch):
-    limited = RegistryAnswer(Verdict.NO_ANSWER, "too many requests")
+    limited = RegistryAnswer(AnswerKind.NO_ANSWER, "too many requests")
     view = await after_a_refused_check(monkeypatch, AUTO, limited)
     assert 6 == next(hour for hour in range(24) if due_checks(view, MIDNIGHT_MS + hour * HOUR_MS))
 

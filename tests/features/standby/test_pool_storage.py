@@ -10,7 +10,7 @@ from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.features.standby.agent.btrfs import storage
 from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage
-from meshswarm.features.volume_transfers.agent.steps import Step
+from meshswarm.features.volume_transfers.agent.steps import TransferStep
 from meshswarm.model.node import NodeRole
 from meshswarm.model.volume_transfer import (
     TransferKind,
@@ -101,7 +101,7 @@ async def test_a_restored_cluster_leaves_the_pool_of_the_old_one_as_it_is(host, 
             phase=phase,
             retains=True,
         )
-        await (step := Step(row, data, None, has_space)).take()
+        await (step := TransferStep(row, data, None, has_space)).take()
         warnings.append(step.warning)
     data.close()
     assert (b"saved", None) == (host.shell("cat /data/rows"), host.volume()["Options"] or None)

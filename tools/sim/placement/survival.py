@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from meshswarm.forecast.forecast import Question
 from meshswarm.forecast.verdicts import verdicts
 from meshswarm.ids import NodeId
-from meshswarm.reports.verdict import Gap, Outcome, Verdict
+from meshswarm.reports.verdict import Gap, Survival, Verdict
 from tools.sim.placement.capacity import Apps
 from tools.sim.placement.cluster import Cluster
 from tools.sim.placement.trial import Trial
@@ -43,7 +43,7 @@ def _after_cut(trial: Trial, host: NodeId, names: set[str], verdict: Verdict) ->
         return sorted(names - {task.service_name for task in cluster.running()})
 
     if not trial.reaches(lambda: not down()):
-        if verdict.outcome is not Outcome.FAILS or host not in verdict.fatal_nodes:
+        if verdict.outcome is not Survival.FAILS or host not in verdict.fatal_nodes:
             yield f"{down()[0]} stays down"
     elif verdict.survives and cluster.now_ms - cut_ms > 1_000 * (verdict.back_s or 0) + SLACK_MS:
         yield f"it takes {(cluster.now_ms - cut_ms) // 1_000} s"

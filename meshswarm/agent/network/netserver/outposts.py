@@ -12,7 +12,7 @@ from functools import partial
 
 from meshswarm.agent.network import programs
 from meshswarm.agent.network.netserver import sockets
-from meshswarm.agent.network.netserver.sockets import Acceptor, Receiver, Sender
+from meshswarm.agent.network.netserver.sockets import Acceptor, Sender, UdpReceiver
 from meshswarm.model.network import Protocol
 from meshswarm.network.served import DNS_PORT, ENGINES_RESOLVER, OUTPOST, OpenNamespace
 
@@ -23,14 +23,14 @@ class Outpost:
     def __init__(
         self,
         namespace: OpenNamespace,
-        take_datagram: Callable[[Receiver, bytes, Sender], None],
+        take_datagram: Callable[[UdpReceiver, bytes, Sender], None],
         take_connection: Callable[[socket.socket, tuple[str, int]], None],
     ) -> None:
         self.inode = namespace.inode
         with ExitStack() as stack:
             self._descriptor = programs.open_namespace(namespace)
             stack.callback(os.close, self._descriptor)
-            stack.callback(Receiver(self._listen(Protocol.UDP), take_datagram).close)
+            stack.callback(UdpReceiver(self._listen(Protocol.UDP), take_datagram).close)
             stack.callback(Acceptor(self._listen(Protocol.TCP), take_connection).close)
             self.close = stack.pop_all().close
 

@@ -14,7 +14,7 @@ from attrs import evolve
 
 from meshswarm.agent.network.netserver import sockets
 from meshswarm.agent.network.netserver.outposts import Outpost
-from meshswarm.agent.network.netserver.sockets import Receiver, Sender
+from meshswarm.agent.network.netserver.sockets import Sender, UdpReceiver
 from meshswarm.formats.text_codes import IN_CONTAINER
 from meshswarm.network import dns
 from meshswarm.network.dns import AskEngine, Decision, Relay, Reply
@@ -172,7 +172,7 @@ class Resolver:
         return failure
 
     def take_datagram(
-        self, receiver: Receiver, query: bytes, sender: Sender, source: str = ""
+        self, receiver: UdpReceiver, query: bytes, sender: Sender, source: str = ""
     ) -> None:
         """Answer a query over UDP. Known names are answered even while too many queries wait."""
         source = source or sender.source[0]
@@ -211,7 +211,7 @@ class Resolver:
         self._group.create_task(work, name="query").add_done_callback(release)
 
     async def _reply_later(
-        self, receiver: Receiver, query: bytes, sender: Sender, source: str
+        self, receiver: UdpReceiver, query: bytes, sender: Sender, source: str
     ) -> None:
         if response := await self._respond(source, query, is_tcp=False):
             receiver.reply(response, sender)

@@ -17,7 +17,7 @@ from meshswarm.agent.network.netserver import messages, sockets, tcp, udp
 from meshswarm.agent.network.netserver.dialer import Dialer
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.network.netserver.messages import Taken
-from meshswarm.agent.network.netserver.sockets import Acceptor, Receiver
+from meshswarm.agent.network.netserver.sockets import Acceptor, UdpReceiver
 from meshswarm.agent.network.netserver.targets import Targets
 from meshswarm.formats import codec
 from meshswarm.model.network import Protocol
@@ -117,7 +117,7 @@ class Ports:
             if is_tcp:
                 stack.callback(Acceptor(listener, wanted.take_connection).close)
             else:
-                stack.callback(Receiver(listener, wanted.take_datagram).close)
+                stack.callback(UdpReceiver(listener, wanted.take_datagram).close)
             return
         if self._served.shares_ports:
             listener = await listen(*key, self._served.cluster_id, stack)
@@ -126,7 +126,7 @@ class Ports:
         if is_tcp:
             stack.callback(Acceptor(listener, partial(self._connections.take, wanted)).close)
         else:
-            receiver = Receiver(listener, partial(self.flows.take, wanted))
+            receiver = UdpReceiver(listener, partial(self.flows.take, wanted))
             stack.callback(receiver.close)
             stack.callback(self.flows.close_port, receiver)
 

@@ -156,11 +156,11 @@ class Sender:
     """As ancillary data for a reply. Clients drop a reply from any other address."""
 
 
-class Receiver:
+class UdpReceiver:
     """Owns a UDP socket, and calls `take` with itself, each datagram and its sender."""
 
     def __init__(
-        self, listener: socket.socket, take: Callable[[Receiver, bytes, Sender], None]
+        self, listener: socket.socket, take: Callable[[UdpReceiver, bytes, Sender], None]
     ) -> None:
         self._listener = listener
         self._take = take

@@ -10,7 +10,7 @@ from attrs import define
 
 from meshswarm.agent.network.netserver import sockets
 from meshswarm.agent.network.netserver.dialer import Dialer
-from meshswarm.agent.network.netserver.sockets import Receiver, Sender
+from meshswarm.agent.network.netserver.sockets import Sender, UdpReceiver
 from meshswarm.agent.network.netserver.targets import Target, Targets
 
 MAX_FLOWS = 4_096
@@ -22,7 +22,7 @@ IDLE_S = 120.0
 
 @define(eq=False)
 class _Flow:
-    receiver: Receiver
+    receiver: UdpReceiver
     sender: Sender
     targets: Targets
     target: Target
@@ -37,10 +37,10 @@ class Flows:
         self._dialer = dialer or Dialer()
         self._loop = asyncio.get_running_loop()
         self._limit = limit
-        self._flows: OrderedDict[tuple[Receiver, Sender], _Flow] = OrderedDict()
+        self._flows: OrderedDict[tuple[UdpReceiver, Sender], _Flow] = OrderedDict()
         """In the order of their last use."""
 
-    def take(self, targets: Targets, receiver: Receiver, data: bytes, sender: Sender) -> None:
+    def take(self, targets: Targets, receiver: UdpReceiver, data: bytes, sender: Sender) -> None:
         """Pass a client's datagram on, or drop it if the port has no target for this client."""
         flow = self._flows.get((receiver, sender)) or self._open(targets, receiver, sender)
         if flow is not None:
@@ -55,7 +55,7 @@ class Flows:
         for flow in [x for x in self._flows.values() if x.target not in x.targets]:
             self._close(flow)
 
-    def close_port(self, receiver: Receiver) -> None:
+    def close_port(self, receiver: UdpReceiver) -> None:
         """End the flows of one port."""
         for flow in [x for x in self._flows.values() if x.receiver is receiver]:
             self._close(flow)
@@ -65,7 +65,7 @@ class Flows:
         while (flow := next(iter(self._flows.values()), None)) and flow.used_at_s + IDLE_S < now_s:
             self._close(flow)
 
-    def _open(self, targets: Targets, receiver: Receiver, sender: Sender) -> _Flow | None:
+    def _open(self, targets: Targets, receiver: UdpReceiver, sender: Sender) -> _Flow | None:
         target = targets.choose(time.monotonic()) if targets.admits(sender.source[0]) else None
         if target is None:
             return None

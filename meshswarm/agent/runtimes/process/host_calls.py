@@ -45,7 +45,7 @@ SESSIONS_S = 0.5
 
 
 @frozen
-class Found:
+class ProcessState:
     """The state of a task's process."""
 
     held: Held
@@ -56,7 +56,7 @@ class Found:
 
 
 @frozen
-class Owner:
+class ProcessOwner:
     """The cluster and the node that the processes belong to."""
 
     cluster_id: ClusterId
@@ -67,7 +67,7 @@ class Owner:
 class ProcessHost:
     """Runs processes, with their directories under `root`. Methods may block for milliseconds."""
 
-    def __init__(self, root: Path, owner: Owner, files: FilesRoot, keys: StateKeys) -> None:
+    def __init__(self, root: Path, owner: ProcessOwner, files: FilesRoot, keys: StateKeys) -> None:
         self.spawner = Spawner()
         self.free_ports = FreePorts()
         self._root = root
@@ -116,7 +116,7 @@ class ProcessHost:
                 self._records[assignment.task.id] = record
         return exit_records.held_of(task_dir, task_dir.life(), self.record(assignment.task.id))
 
-    def start(self, task_id: TaskId) -> Found:
+    def start(self, task_id: TaskId) -> ProcessState:
         """Start the command, unless it was started before. Return once it is executed or could not
         be."""
         task_dir, record = self.dir(task_id), self.record(task_id)
@@ -129,18 +129,18 @@ class ProcessHost:
                 self._spawn(task_dir, record.assignment, free_ports)
         return self.look(task_id)
 
-    def look(self, task_id: TaskId) -> Found:
+    def look(self, task_id: TaskId) -> ProcessState:
         """Find out whether a task runs, or how it ended."""
         task_dir, record = self.dir(task_id), self.record(task_id)
         life = exit_records.settled(task_dir)
         held = exit_records.held_of(task_dir, life, record)
         if life.boot_id is None:
-            return Found(held)
+            return ProcessState(held)
         if life.keeper is not None and life.boot_id == procfs.boot_id() and life.keeper.is_alive:
             self._keepers[task_id] = life.keeper
-            return Found(held, life.keeper, life.failure)
+            return ProcessState(held, life.keeper, life.failure)
         (ended,) = self.ended((task_id,))
-        return Found(ended, None, life.failure)
+        return ProcessState(ended, None, life.failure)
 
     def ended(self, task_ids: Sequence[TaskId]) -> list[Held]:
         """Return how these tasks ended.

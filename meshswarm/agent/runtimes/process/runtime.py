@@ -29,7 +29,7 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Board, Executed, LogLine, Pipe, RuntimeFailure, Stats
 from meshswarm.agent.runtimes.process import host_calls, log_times, pipes
 from meshswarm.agent.runtimes.process.fork_client import allow_many_descriptors
-from meshswarm.agent.runtimes.process.host_calls import Found, Owner, ProcessHost
+from meshswarm.agent.runtimes.process.host_calls import ProcessHost, ProcessOwner, ProcessState
 from meshswarm.agent.runtimes.process.output import LogTender, TaskOutput
 from meshswarm.agent.runtimes.subprocesses import run_command
 from meshswarm.agent.saved.state_keys import StateKeys
@@ -80,7 +80,7 @@ class ProcessRuntime:
         self.board = Board()
         self._root = root
         self._host = ProcessHost(
-            root, Owner(cluster_id, node_id, node_name), files, keys or StateKeys()
+            root, ProcessOwner(cluster_id, node_id, node_name), files, keys or StateKeys()
         )
         self._logs = LogTender(root, log_bytes)
         self._calls = Calls("process", PARALLEL, spare=PARALLEL)
@@ -211,7 +211,7 @@ class ProcessRuntime:
 
     # --- watching ---------------------------------------------------------------------------------
 
-    def _take(self, found: Found) -> Held:
+    def _take(self, found: ProcessState) -> Held:
         """Note a task's state, and watch for its end."""
         task_id = found.held.task_id
         if found.keeper is None:

@@ -26,7 +26,7 @@ from meshswarm.api.dashboard.lists.volumes import volume_section
 from meshswarm.api.dashboard.models.data import about_verdict
 from meshswarm.api.dashboard.models.overview import predicate
 from meshswarm.api.dashboard.models.problems import about_problem
-from meshswarm.api.dashboard.models.services import Condition, ServiceState
+from meshswarm.api.dashboard.models.services import ServiceCondition, ServiceState
 from meshswarm.api.dashboard.models.words import (
     Link,
     Sentence,
@@ -46,7 +46,7 @@ from meshswarm.model.job import Job
 from meshswarm.model.stack import specs_of
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
 from meshswarm.reports.plain import without_defaults
-from meshswarm.reports.verdict import Outcome, Verdict
+from meshswarm.reports.verdict import Survival, Verdict
 from meshswarm.reports.wording import Tone
 from meshswarm.store.guards.variables import HIDDEN
 from meshswarm.store.handlers.jobs import jobs_of
@@ -86,10 +86,10 @@ def stacks_page(reading: Reading) -> ListPage:
 
 
 def _survives(verdict: Verdict | None) -> str:
-    if verdict is None or verdict.outcome is Outcome.UNKNOWN:
+    if verdict is None or verdict.outcome is Survival.UNKNOWN:
         return ""
     if not verdict.survives:
-        words = {Outcome.FAILS: "No", Outcome.IN_PART: "In part"}
+        words = {Survival.FAILS: "No", Survival.IN_PART: "In part"}
         return words.get(verdict.outcome, "Once in sync")
     return (
         f"Yes, with {counted(len(verdict.exceptions), 'exception')}"
@@ -159,7 +159,7 @@ def _states(reading: Reading, stack: str) -> list[ServiceState]:
     own = (
         reading.survey.states[one.id] for one in view.services_of(stack) if not is_of_job(view, one)
     )
-    return sorted(own, key=lambda state: list(Condition).index(state.condition))
+    return sorted(own, key=lambda state: list(ServiceCondition).index(state.condition))
 
 
 def _verdict(reading: Reading, stack: str, states: Sequence[ServiceState]) -> Sentence:
@@ -168,7 +168,7 @@ def _verdict(reading: Reading, stack: str, states: Sequence[ServiceState]) -> Se
         return about_problem(reading.view, worst, is_answer=True)
     if any(one.outcome in _FAILED for one in revisions_of(reading.view, stack)[-1:]):
         return Sentence(Tone.WARN, (f"The last release of {stack} ", Stress("failed"), "."))
-    if states and states[0].condition is Condition.CHANGING:
+    if states and states[0].condition is ServiceCondition.CHANGING:
         return Sentence(Tone.MOVE, (service_link(states[0].name), *predicate(states[0])))
     return Sentence(Tone.OK, (f"{stack} is well.",))
 

@@ -24,7 +24,7 @@ from meshswarm.api.dashboard.models.hosts import (
     hosts_of,
 )
 from meshswarm.api.dashboard.models.problems import MAX_ON_TOP, about_folds, tone_of
-from meshswarm.api.dashboard.models.services import Condition, ServiceState
+from meshswarm.api.dashboard.models.services import ServiceCondition, ServiceState
 from meshswarm.api.dashboard.models.survey import Scene, Survey
 from meshswarm.api.dashboard.models.usage import Curve, Usage, curve, percent
 from meshswarm.api.dashboard.models.words import (
@@ -138,7 +138,7 @@ class Overview:
     """The answer, then the lines below it."""
     is_empty: bool
     chosen: Filter
-    counts: Sequence[tuple[Condition, int]]
+    counts: Sequence[tuple[ServiceCondition, int]]
     rows: Sequence[ServiceState]
     more: int
     """The number of rows on later pages."""
@@ -175,7 +175,7 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
     rows = [state for state in admitted if chosen.show in ("", state.condition)]
     stacks: Counter[str] = Counter()
     if len(rows) > MANY and chosen == Filter(page=chosen.page):
-        quiet = [state for state in rows if state.condition is Condition.QUIET]
+        quiet = [state for state in rows if state.condition is ServiceCondition.QUIET]
         stacks.update(state.service.spec.stack or NO_STACK for state in quiet)
         rows = rows[: len(rows) - len(quiet)]
     end = chosen.page * MAX_ROWS
@@ -191,7 +191,9 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
         says=about_quorum(scene.quorum) or answer(scene, hosts),
         is_empty=not survey.listed and not survey.view.jobs,
         chosen=chosen,
-        counts=[(one, counts[one]) for one in Condition if counts[one] or one == chosen.show],
+        counts=[
+            (one, counts[one]) for one in ServiceCondition if counts[one] or one == chosen.show
+        ],
         rows=rows,
         more=more,
         stacks=sorted(stacks.items()),
@@ -230,7 +232,7 @@ def _apps(scene: Scene, states: Sequence[ServiceState]) -> Section:
             latency = f"{requests.p95_ms:,.0f} ms" if requests.p95_ms else ""
             figures = (rate, Stress(errors) if fails else errors, latency)
         tone = Tone.WARN if name in failing else Tone.OK
-        tone = Tone.DOWN if own[name].condition is Condition.DOWN else tone
+        tone = Tone.DOWN if own[name].condition is ServiceCondition.DOWN else tone
         row = Row((service_link(name), address_links(places), *figures), tone)
         ranked.append(((list(Tone).index(tone), -per_s, name), row))
     rows = [row for _, row in sorted(ranked)[:MAX_ON_TOP]]
@@ -242,7 +244,7 @@ def flag(scene: Scene) -> tuple[Tone, str]:
     """Return the worst news in two words, for the top line and the tab of every page."""
     if scene.quorum.leader is None:
         return (Tone.DOWN, "no majority") if scene.quorum.is_lost else (Tone.WARN, "no leader")
-    if down := scene.survey.counts[Condition.DOWN]:
+    if down := scene.survey.counts[ServiceCondition.DOWN]:
         return Tone.DOWN, f"{down:,} down"
     if any(tone_of(one.cause) is not Tone.MOVE for one in scene.troubles):
         return Tone.WARN, counted(len(scene.troubles), "problem")
@@ -255,7 +257,7 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
     if not scene.troubles:
         return [*_without_trouble(survey, hosts), *about_takeovers(survey.view, survey.at_ms)]
     services = [one for one in survey.listed if not one.service.spec.mode.is_job]
-    running = sum(one.serving > 0 or one.condition is Condition.QUIET for one in services)
+    running = sum(one.serving > 0 or one.condition is ServiceCondition.QUIET for one in services)
     rest = f"{running:,} of {len(services):,} services {'runs' if running == 1 else 'run'}."
     if running == len(services):
         rest = "Every service runs."
@@ -272,7 +274,7 @@ def _without_trouble(survey: Survey, hosts: Sequence[Host]) -> list[Sentence]:
             return [Sentence(Tone.OK, ("All is well.",), f"{under_way} under way.")]
         waits = counted(len(survey.view.jobs), "job waits", "jobs wait")
         return [Sentence(Tone.OK, ("All is well.",), f"{waits} for a run.")]
-    changing = [state for state in survey.listed if state.condition is Condition.CHANGING]
+    changing = [state for state in survey.listed if state.condition is ServiceCondition.CHANGING]
     runs = counted(len(survey.listed), "service runs", "services run")
     found = [Sentence(Tone.OK, ("All is well.",), f"{runs} on {counted(len(hosts), 'node')}.")]
     if changing:

@@ -13,7 +13,7 @@ from meshswarm.api.dashboard.models.overview import predicate
 from meshswarm.api.dashboard.models.problems import about_folds, about_problem
 from meshswarm.api.dashboard.models.services import (
     COMPLETED,
-    Condition,
+    ServiceCondition,
     ServiceState,
     image_of,
     replicas_of,
@@ -229,7 +229,7 @@ def _predicate(view: View, state: ServiceState, replicas: Sequence[Replica]) -> 
             and old.task == state.service.spec.task
         )
         return (" is restarting." if is_same else f" is on its way {way} another version.",)
-    if state.condition is Condition.CHANGING:
+    if state.condition is ServiceCondition.CHANGING:
         return predicate(state)
     if not replicas:
         is_idle = goes_to_zero(state.service.spec)

@@ -61,7 +61,7 @@ LOST_BEFORE_MS = 60_000
 """A task may be given up before its host counts as down. Earlier ones belong to another outage."""
 
 
-class Condition(StrEnum):
+class ServiceCondition(StrEnum):
     """How a service is, from the worst to the best."""
 
     DOWN = "down"
@@ -79,7 +79,9 @@ class Condition(StrEnum):
         return _TONES[self]
 
 
-_TONES = dict(zip(Condition, (Tone.DOWN, Tone.WARN, Tone.WARN, Tone.MOVE, Tone.OK), strict=True))
+_TONES = dict(
+    zip(ServiceCondition, (Tone.DOWN, Tone.WARN, Tone.WARN, Tone.MOVE, Tone.OK), strict=True)
+)
 
 
 @frozen
@@ -99,7 +101,7 @@ class ServiceState:
     """All that the lists know of a service. It stays the same object while nothing changes."""
 
     service: Service
-    condition: Condition = Condition.QUIET
+    condition: ServiceCondition = ServiceCondition.QUIET
     serving: int
     desired: int
     since_ms: int
@@ -215,7 +217,7 @@ def _at_work(view: View, state: ServiceState, replicas: Sequence[Replica]) -> Se
     pause = service_button("pause", "Pause", state.name, state.service.spec.stack)
     return evolve(
         state,
-        condition=Condition.CHANGING,
+        condition=ServiceCondition.CHANGING,
         since_ms=rollout.since_ms,
         cause="Rollback" if rollout.phase.goes_back else "Update",
         detail=f"{rollout.well:,} of {state.desired:,} done{step}",
@@ -224,9 +226,11 @@ def _at_work(view: View, state: ServiceState, replicas: Sequence[Replica]) -> Se
 
 
 def _with_problem(view: View, state: ServiceState, problem: Problem) -> ServiceState:
-    condition = Condition.CHANGING if tone_of(problem) is Tone.MOVE else Condition.FAILING
+    condition = (
+        ServiceCondition.CHANGING if tone_of(problem) is Tone.MOVE else ServiceCondition.FAILING
+    )
     if problem.code in OF_REPLICAS and state.serving < state.desired:
-        condition = Condition.SHORT if state.serving else Condition.DOWN
+        condition = ServiceCondition.SHORT if state.serving else ServiceCondition.DOWN
     cause, detail, outage = problem.code.label.replace("_", " "), problem.reason, None
     if problem.code in _WITH_CAUSE:
         cause, detail = problem.reason or "starts", "; ".join(problem.more)

@@ -10,7 +10,7 @@ from attrs import Factory, asdict, evolve, frozen
 from meshswarm.api.dashboard.models.services import (
     MAX_EVENTS,
     OF_REPLICAS,
-    Condition,
+    ServiceCondition,
     ServiceState,
     Tile,
     by_service,
@@ -42,7 +42,7 @@ MAX_OF_ONE = 2
 MAX_MESSAGE_CHARS = 60
 """In the rail, an event's reason stands for a longer message. The page of events has it all."""
 
-_RANKS = {condition: rank for rank, condition in enumerate(Condition)}
+_RANKS = {condition: rank for rank, condition in enumerate(ServiceCondition)}
 
 
 @frozen(kw_only=True, eq=False)
@@ -55,7 +55,7 @@ class Survey:
     listed: Sequence[ServiceState] = ()
     """The services without trials and the runs of jobs: the worst first, then by name."""
     last_runs: Mapping[JobId, ServiceState] = Factory(dict)
-    counts: Mapping[Condition, int] = Factory(Counter)
+    counts: Mapping[ServiceCondition, int] = Factory(Counter)
     tiles: Mapping[NodeId, Sequence[Tile]] = Factory(dict)
     """The tasks of each host, by the names of their services."""
     events: Sequence[Event] = ()
@@ -66,7 +66,7 @@ class Survey:
     @property
     def is_calm(self) -> bool:
         """Whether all is quiet. Otherwise the words of some service may change with time alone."""
-        return self.counts[Condition.QUIET] == len(self.listed) and not self.failing_jobs
+        return self.counts[ServiceCondition.QUIET] == len(self.listed) and not self.failing_jobs
 
     @cached_property
     def alerts(self) -> list[Alert]:
@@ -80,7 +80,7 @@ class Survey:
         return {
             self.view.jobs[job_id].spec.name: state
             for job_id, state in self.last_runs.items()
-            if state.condition is not Condition.QUIET
+            if state.condition is not ServiceCondition.QUIET
         }
 
 
@@ -239,7 +239,9 @@ def _concerned(before: Survey, view: View) -> Iterator[ServiceId]:
     for node_id in nodes:
         yield from (view.tasks[one].service_id for one in view.tasks_by_node.get(node_id, ()))
     for service_id, state in before.states.items():
-        if state.condition is not Condition.QUIET or (nodes and state.service.spec.mode.is_global):
+        if state.condition is not ServiceCondition.QUIET or (
+            nodes and state.service.spec.mode.is_global
+        ):
             yield service_id
 
 

@@ -38,7 +38,7 @@ SATURATED = 95.0
 
 
 @frozen(kw_only=True)
-class Verdict:
+class ScalingDecision:
     """The result of one look at a service."""
 
     replicas: int
@@ -61,7 +61,7 @@ def decide(
     measures: Measures,
     history: History,
     now_ms: int,
-) -> tuple[Verdict, History]:
+) -> tuple[ScalingDecision, History]:
     """Return the verdict, and the history for the next look."""
     look = _Look(setting, row, supply, measures, history, now_ms)
     return look.verdict(), look.history
@@ -108,7 +108,7 @@ class _Look:
             trends=trends,
         )
 
-    def verdict(self) -> Verdict:
+    def verdict(self) -> ScalingDecision:
         """Return the verdict of the first case that applies."""
         replicas, low, high = self._supply.replicas, self._low, self._high
         if not low <= replicas <= high:
@@ -133,7 +133,7 @@ class _Look:
             return self._stay(1, f"the last replica stops {when} (idle_after)")
         return self._down()
 
-    def _up(self, cause: Outlook) -> Verdict:
+    def _up(self, cause: Outlook) -> ScalingDecision:
         supply, asked = self._supply, cause.replicas
         wanted = min(asked, self._high)
         if wanted == supply.replicas:
@@ -180,7 +180,7 @@ class _Look:
             times.append(self._now_ms - (self.history.busy_ms or 0))
         return 0 if self._measures.waiting or self._lacking else min(times)
 
-    def _down(self) -> Verdict:
+    def _down(self) -> ScalingDecision:
         replicas, least = self._supply.replicas, max(1, self._low)
         if self._lacking is not None:
             lack = f"{self._lacking.metric.value}: {self._lacking.missing}"
@@ -226,8 +226,8 @@ class _Look:
         what = waiting if supply.unplaced else "the others are starting"
         return f"{supply.serving} of {supply.replicas} replicas serve; {what}"
 
-    def _stay(self, wanted: int, waits: str = "") -> Verdict:
-        return Verdict(
+    def _stay(self, wanted: int, waits: str = "") -> ScalingDecision:
+        return ScalingDecision(
             replicas=self._supply.replicas,
             serving=self._supply.serving,
             min=self._low,
@@ -239,7 +239,7 @@ class _Look:
 
     def _step(
         self, wanted: int, after: int, reason: StepReason, message: str, cause: Need | None = None
-    ) -> Verdict:
+    ) -> ScalingDecision:
         step = Step(
             number=self._row.next_number,
             at_ms=self._now_ms,
@@ -264,4 +264,4 @@ class Status:
     """The leader's last look at a service."""
 
     service_id: ServiceId
-    verdict: Verdict
+    verdict: ScalingDecision

@@ -13,9 +13,9 @@ from meshswarm.cluster.clients.rpc_handlers import USERS
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.autoscale.decide.needs import History
-from meshswarm.features.autoscale.decide.rule import STATUS, Status, Verdict, decide
+from meshswarm.features.autoscale.decide.rule import STATUS, ScalingDecision, Status, decide
 from meshswarm.features.autoscale.decide.supply import supply_of
-from meshswarm.features.autoscale.leader.source import FRESH_S, LOOK_S, Source
+from meshswarm.features.autoscale.leader.source import FRESH_S, LOOK_S, MetricSource
 from meshswarm.formats import codec
 from meshswarm.ids import ServiceId
 from meshswarm.mesh.endpoint import Endpoint
@@ -40,14 +40,16 @@ GATHER_S = 1.0
 class Autoscaler:
     """A part of each manager."""
 
-    def __init__(self, manager: ManagerNode, endpoint: Endpoint, sources: Sequence[Source]) -> None:
+    def __init__(
+        self, manager: ManagerNode, endpoint: Endpoint, sources: Sequence[MetricSource]
+    ) -> None:
         self._driver, self._proposals = manager.driver, manager.proposals
         self._sources = sources
         self._news = asyncio.Event()
-        self._measured: dict[Source, tuple[float, Mapping[ServiceId, Measures]]] = {}
+        self._measured: dict[MetricSource, tuple[float, Mapping[ServiceId, Measures]]] = {}
         self._histories: dict[ServiceId, History] = {}
         self._listed: tuple[object, list[Service]] = (None, [])
-        self.verdicts: dict[ServiceId, Verdict] = {}
+        self.verdicts: dict[ServiceId, ScalingDecision] = {}
         """The result of the last look at each service; empty unless this manager leads."""
         endpoint.on_call(STATUS, self._tell_status, roles=USERS)
 
@@ -98,7 +100,7 @@ class Autoscaler:
             for source in self._sources:
                 source.forget()
 
-    async def _poll(self, source: Source) -> None:
+    async def _poll(self, source: MetricSource) -> None:
         while True:
             view = self._driver.feed.view
             try:

@@ -1,4 +1,4 @@
-"""Define `Source`, the interface of everything that measures the load of services."""
+"""Define `MetricSource`, the interface of everything that measures the load of services."""
 
 import asyncio
 from abc import ABC, abstractmethod
@@ -16,7 +16,7 @@ FRESH_S = 15.0
 """How long a measure counts. A source that takes longer for its next answer has failed."""
 
 
-class Source(ABC):
+class MetricSource(ABC):
     """Measures some metrics. Each source runs in a task of its own, and only on the leader."""
 
     @abstractmethod

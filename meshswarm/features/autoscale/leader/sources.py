@@ -16,7 +16,7 @@ from meshswarm.features.autoscale.decide.usage import (
 )
 from meshswarm.features.autoscale.leader.entry_source import EntrySource
 from meshswarm.features.autoscale.leader.fan_out import FanOut, Reach
-from meshswarm.features.autoscale.leader.source import Source
+from meshswarm.features.autoscale.leader.source import MetricSource
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.mesh.endpoint import Endpoint
@@ -49,7 +49,7 @@ ASK_S = 5.0
 """The pause between two runs of a target's command or query."""
 
 
-class _AmountSource(Source):
+class _AmountSource(MetricSource):
     """Asks for one number for each service with a target of this metric."""
 
     def __init__(self, metric: Metric, timeout_s: float) -> None:
@@ -155,7 +155,7 @@ def sources_of(
     manager: ManagerNode,
     endpoint: Endpoint,
     reach: Callable[[NodeId], Awaitable[NodeLink]],
-) -> list[Source]:
+) -> list[MetricSource]:
     """Return the manager's sources. `reach` gives the way to a node's agent."""
     return [
         UsageSource(reach),
@@ -165,7 +165,7 @@ def sources_of(
     ]
 
 
-class UsageSource(Source):
+class UsageSource(MetricSource):
     """The source of `cpu` and `memory`."""
 
     def __init__(self, reach: Reach) -> None:

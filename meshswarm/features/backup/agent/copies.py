@@ -55,7 +55,7 @@ class InPool(Protocol):
 
 
 @frozen(kw_only=True)
-class Copies:
+class LocalCopies:
     """The copies on this node, and the way to those on other nodes."""
 
     data: VolumeData

@@ -14,7 +14,7 @@ from meshswarm.agent.disk_space import DiskSpace
 from meshswarm.agent.volumes import folders, host_folders
 from meshswarm.agent.volumes.data import VolumeData, translated
 from meshswarm.errors import Conflict, Corrupt, Invalid, NotFound
-from meshswarm.features.backup.agent.copies import Copies
+from meshswarm.features.backup.agent.copies import LocalCopies
 from meshswarm.features.backup.agent.databases import Databases
 from meshswarm.features.backup.decide.wal import Batch, needed_for
 from meshswarm.features.backup.repository import ARCHIVE_FILE, identify, require_outside, snapshots
@@ -38,7 +38,7 @@ class Fetcher:
     data: VolumeData
     space: DiskSpace
     adopt_blobs: Callable[[Path], Awaitable[object]] | None = None
-    copies: Copies | None = None
+    copies: LocalCopies | None = None
     databases: Databases | None = None
 
     async def fetch(self, restic: Restic, row: Restore, image: NeededImage | None = None) -> None:

@@ -41,7 +41,7 @@ SMALL_BYTES = 64 << 10
 
 
 @frozen(kw_only=True)
-class Snapshot:
+class RepositorySnapshot:
     """A snapshot as the repository lists it."""
 
     id: str
@@ -61,15 +61,15 @@ class Listing:
 
     def __init__(self, superseded: int = 0) -> None:
         self._superseded = superseded
-        self._by_id: dict[str, Snapshot] = {}
+        self._by_id: dict[str, RepositorySnapshot] = {}
         self._current: dict[tuple[str, int, int], wal.Batch] = {}
 
     @property
-    def snapshots(self) -> list[Snapshot]:
+    def snapshots(self) -> list[RepositorySnapshot]:
         """Return the collected snapshots, in the order in which they were added."""
         return list(self._by_id.values())
 
-    def add(self, snapshot: Snapshot) -> None:
+    def add(self, snapshot: RepositorySnapshot) -> None:
         """Add a snapshot. Raises `Conflict` beyond `MAX_LISTED`."""
         self._by_id[snapshot.id] = snapshot
         if (new := snapshot.batch) and (old := self._current.setdefault(new.key, new)) is not new:
@@ -107,11 +107,11 @@ def tag_of(part: Part) -> str:
     return f"data={quote(part.name)}" if part.kind is PartKind.DATA else part.kind.value
 
 
-def snapshot_of(snapshot_id: str, tags: Sequence[str], time: str = "") -> Snapshot:
+def snapshot_of(snapshot_id: str, tags: Sequence[str], time: str = "") -> RepositorySnapshot:
     """Read the tags and the time of a snapshot."""
     values = dict(tag.partition("=")[::2] for tag in tags)
     is_dated = bool(time) and PartKind.STATE.value in tags
-    return Snapshot(
+    return RepositorySnapshot(
         id=snapshot_id,
         series=values.get("cluster", ""),
         backup=values.get("backup", ""),
@@ -121,14 +121,16 @@ def snapshot_of(snapshot_id: str, tags: Sequence[str], time: str = "") -> Snapsh
     )
 
 
-def newest_state(states: Sequence[Snapshot], until: str | None) -> Snapshot | None:
+def newest_state(
+    states: Sequence[RepositorySnapshot], until: str | None
+) -> RepositorySnapshot | None:
     """Return the newest state, or the newest up to the time that the backup id `until` names.
 
     Either the id or the time of a snapshot may come from a clock that was ahead, so the earlier
     one counts.
     """
 
-    def date(one: Snapshot) -> str:
+    def date(one: RepositorySnapshot) -> str:
         return min(one.backup, one.saved or one.backup)
 
     early = (one for one in reversed(states) if until is None or date(one) <= until)
@@ -184,15 +186,15 @@ def _has_state(backup: Backup) -> bool:
     return any(one.kind is PartKind.STATE and one.snapshot for one in backup.parts)
 
 
-def _left(view: View, listed: Sequence[Snapshot]) -> set[str]:
+def _left(view: View, listed: Sequence[RepositorySnapshot]) -> set[str]:
     """Return the backups without those that another machine has deleted as a whole."""
     present, rows = {one.backup for one in listed}, newest_first(view)
     return {row.id for row in rows if row.id in present or row is rows[0] or not _has_state(row)}
 
 
 def _spare_wal(
-    view: View, keep: Keep, staying: set[str], listed: Sequence[Snapshot]
-) -> list[Snapshot]:
+    view: View, keep: Keep, staying: set[str], listed: Sequence[RepositorySnapshot]
+) -> list[RepositorySnapshot]:
     """Return the WAL that no backup needs.
 
     A backup that the cluster does not list may need any WAL up to its time. A further week stays,
@@ -206,7 +208,7 @@ def _spare_wal(
     return [one for one in listed if one.batch and one.id not in needed]
 
 
-def tidying(view: View, listed: Sequence[Snapshot]) -> Tidying:
+def tidying(view: View, listed: Sequence[RepositorySnapshot]) -> Tidying:
     """Compare the cluster's list with the repository's. Snapshots of unknown backups stay."""
     plan = find_plan(view)
     staying = _staying(view, plan.keep, plan.timezone) if plan.keep else _left(view, listed)
@@ -227,7 +229,7 @@ def tidying(view: View, listed: Sequence[Snapshot]) -> Tidying:
     )
 
 
-def clutter(listed: Sequence[Snapshot]) -> str:
+def clutter(listed: Sequence[RepositorySnapshot]) -> str:
     """Return a complaint if many batches of WAL are superseded; "" otherwise."""
     batches = [one.batch for one in listed if one.batch]
     if len(batches) - len(wal.current(batches)) <= MANY_SUPERSEDED:
@@ -238,7 +240,7 @@ def clutter(listed: Sequence[Snapshot]) -> str:
     )
 
 
-def achieved(view: View, work: Tidying, listed: Sequence[Snapshot]) -> Tidying:
+def achieved(view: View, work: Tidying, listed: Sequence[RepositorySnapshot]) -> Tidying:
     """Return the part of the work that is done, by the repository's list after `forget`.
 
     A backup stays listed while one of its snapshots remains, so that the next tidying tries again.

@@ -16,7 +16,7 @@ from meshswarm.features.backup import repository
 from meshswarm.features.backup.decide import orders
 from meshswarm.features.backup.decide.snapshots import achieved, clutter, judged, tags_for, tidying
 from meshswarm.features.backup.file import BackupWriter
-from meshswarm.features.backup.keys import Secret
+from meshswarm.features.backup.keys import BackupSecret
 from meshswarm.features.backup.leader.key_process import derive_keys
 from meshswarm.features.backup.leader.session import LONGEST_S, Session
 from meshswarm.features.backup.leader.source import contents_of
@@ -199,7 +199,10 @@ class _Run:
 
     async def _state(self) -> AsyncIterator[bytes]:
         """Yield the file that `cluster backup` would write with the user's passphrase."""
-        manager, secret = self._session.manager, Secret.passphrase(self._credentials.passphrase)
+        manager, secret = (
+            self._session.manager,
+            BackupSecret.passphrase(self._credentials.passphrase),
+        )
         lock, keys = await derive_keys(secret)
         view, me, file = await manager.proposals.read(), manager.identity, io.BytesIO()
         copies = manager.encryption.copies_for(keys.public, view)

@@ -8,7 +8,7 @@ import sys
 
 from meshswarm.cluster.outbound.command import output_of
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.backup.keys import Keys, Lock, Secret, new_keys
+from meshswarm.features.backup.keys import BackupSecret, Keys, Lock, new_keys
 from meshswarm.formats import codec
 
 PROGRAM = (sys.executable, "-P", "-m", "meshswarm.features.backup.leader.key_process")
@@ -16,7 +16,7 @@ PROGRAM = (sys.executable, "-P", "-m", "meshswarm.features.backup.leader.key_pro
 DERIVE_S = 120.0
 
 
-async def derive_keys(secret: Secret) -> tuple[Lock, Keys]:
+async def derive_keys(secret: BackupSecret) -> tuple[Lock, Keys]:
     """Return the result of `new_keys`. Raises `MeshswarmError` if the process fails."""
     try:
         output = await output_of(PROGRAM, codec.encode(secret), DERIVE_S)
@@ -27,4 +27,6 @@ async def derive_keys(secret: Secret) -> tuple[Lock, Keys]:
 
 
 if __name__ == "__main__":
-    sys.stdout.buffer.write(codec.encode(new_keys(codec.decode(sys.stdin.buffer.read(), Secret))))
+    sys.stdout.buffer.write(
+        codec.encode(new_keys(codec.decode(sys.stdin.buffer.read(), BackupSecret)))
+    )

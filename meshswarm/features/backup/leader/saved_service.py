@@ -10,7 +10,7 @@ from attrs import field, frozen
 
 from meshswarm.cluster.outbound.command import output_of
 from meshswarm.features.backup.file import BackupReader
-from meshswarm.features.backup.keys import Secret
+from meshswarm.features.backup.keys import BackupSecret
 from meshswarm.features.backup.leader.key_process import DERIVE_S
 from meshswarm.features.backup.leader.session import Session
 from meshswarm.features.backup.repository import STATE_FILE, snapshots
@@ -50,7 +50,9 @@ async def saved_service(session: Session, backup: str, name: str) -> SavedServic
 
 
 def _read(passphrase: bytes, state: bytes, name: str) -> list[SavedService]:
-    view = view_of_slices(BackupReader(io.BytesIO(state), Secret.passphrase(passphrase)).slices())
+    view = view_of_slices(
+        BackupReader(io.BytesIO(state), BackupSecret.passphrase(passphrase)).slices()
+    )
     if (spec := spec_named(view, name)) is None:
         return []
     contents = []

@@ -29,7 +29,7 @@ def printable(data: bytes) -> str:
 
 
 @define
-class Step:
+class BuildStep:
     """A step of a build, with the end of its output."""
 
     number: int = 0
@@ -58,8 +58,8 @@ class BuildOutput:
     def __init__(self) -> None:
         self.image_id = ""
         self.error = ""
-        self._steps: dict[bytes, Step] = {}
-        self._classic = self._failed = Step()
+        self._steps: dict[bytes, BuildStep] = {}
+        self._classic = self._failed = BuildStep()
 
     def lines(self, message: Mapping[str, Any]) -> Iterator[str]:
         """Take in a message, and yield the lines to show."""
@@ -71,7 +71,7 @@ class BuildOutput:
         elif isinstance(aux, dict):
             self.image_id = aux.get("ID", self.image_id)
         elif re.match(r"Step \d+/\d+ : ", text := message.get("stream", "")):
-            self._classic = self._failed = Step(name=printable(text.encode()))
+            self._classic = self._failed = BuildStep(name=printable(text.encode()))
             yield self._classic.name
         else:
             yield from self._classic.lines(text.encode())
@@ -109,8 +109,8 @@ class BuildOutput:
         if error and not self._failed.name and b"context canceled" not in error:
             self._failed = step
 
-    def _step(self, message: Mapping[int, list[bytes]]) -> Step:
-        return self._steps.setdefault(b"".join(message[_DIGEST]), Step(len(self._steps) + 1))
+    def _step(self, message: Mapping[int, list[bytes]]) -> BuildStep:
+        return self._steps.setdefault(b"".join(message[_DIGEST]), BuildStep(len(self._steps) + 1))
 
 
 def _fields(data: bytes) -> Mapping[int, list[bytes]]:

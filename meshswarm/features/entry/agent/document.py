@@ -15,7 +15,7 @@ from meshswarm.features.entry.agent import second_pass
 from meshswarm.features.entry.decide.traefik import AGENT_HOST, PING, PORTS, file_text, own_router
 from meshswarm.ids import ServiceId
 from meshswarm.model.entry import ENTRY
-from meshswarm.network.endpoints import Endpoint, Standing, chosen
+from meshswarm.network.endpoints import Standing, TaskEndpoint, chosen
 from meshswarm.network.routes import Routes
 
 CHALLENGES = "/.well-known/acme-challenge/"
@@ -65,13 +65,13 @@ def file_name(source: Source) -> str:
 def document_of(
     sources: Sequence[Source],
     routes: Routes,
-    entry: Endpoint,
+    entry: TaskEndpoint,
     challenges_url: str,
     holds_url: str = "",
 ) -> Document:
     """Return the document for the task `entry`, without certificates. The URLs lead to its agent,
     or are empty."""
-    tasks: dict[ServiceId, list[Endpoint]] = {source.id: [] for source in sources}
+    tasks: dict[ServiceId, list[TaskEndpoint]] = {source.id: [] for source in sources}
     for task in routes.tasks.values():
         if task.service_id in tasks and not task.is_closed and _may_reach(task, entry, routes):
             tasks[task.service_id].append(task)
@@ -107,7 +107,7 @@ def document_of(
 
 
 def _readiness(
-    parts: Sequence[Routed], routes: Routes, tasks: Mapping[ServiceId, Sequence[Endpoint]]
+    parts: Sequence[Routed], routes: Routes, tasks: Mapping[ServiceId, Sequence[TaskEndpoint]]
 ) -> dict[str, bool]:
     """Return `Document.ready`. A balancer does not wait for the other ports of a starting task."""
     needy = {key for route in routes.services.values() for key in route.holds if key != route.id}
@@ -180,13 +180,13 @@ def _router(router: Router, scheme: str) -> Tree:
     }
 
 
-def _may_reach(task: Endpoint, entry: Endpoint, routes: Routes) -> bool:
+def _may_reach(task: TaskEndpoint, entry: TaskEndpoint, routes: Routes) -> bool:
     """Return False if requests, which the entry has decrypted, would cross a public network."""
     here, there = routes.nodes.get(entry.node_id), routes.nodes.get(task.node_id)
     return not (here and there and here.wire.refuses(there.wire))
 
 
-def _place(task: Endpoint, port: int, entry: Endpoint, routes: Routes) -> str | None:
+def _place(task: TaskEndpoint, port: int, entry: TaskEndpoint, routes: Routes) -> str | None:
     """Return the address and port at which the entry reaches this port of the task, if any."""
     if ENTRY in task.addresses and ENTRY in entry.addresses:
         return f"{task.addresses[ENTRY]}:{port}"
@@ -197,7 +197,9 @@ def _place(task: Endpoint, port: int, entry: Endpoint, routes: Routes) -> str | 
     return f"{node.wire.address}:{host_port}" if node and node.wire.address and host_port else None
 
 
-def _services(name: str, balancer: Balancer, tasks: Iterable[tuple[Endpoint, str | None]]) -> Tree:
+def _services(
+    name: str, balancer: Balancer, tasks: Iterable[tuple[TaskEndpoint, str | None]]
+) -> Tree:
     """Return a balancer's services. Traefik has no counters for single tasks, so during a rollout
     each revision gets a service. A sticky balancer stays whole, or its sessions would end."""
     places: dict[int, list[str]] = {}
@@ -219,7 +221,7 @@ def _service(balancer: Balancer, places: Iterable[str]) -> Tree:
     return {"loadbalancer": {"passhostheader": "true", **balancer.options, **servers}}
 
 
-def _own_file(entry: Endpoint, challenges_url: str) -> bytes:
+def _own_file(entry: TaskEndpoint, challenges_url: str) -> bytes:
     port = next((one.published for one in entry.ports if one.target == PORTS["https"]), 443)
     to_https = {"redirectscheme": {"scheme": "https", "port": str(port), "permanent": "true"}}
     http: Tree = {

@@ -21,7 +21,7 @@ from meshswarm.features.entry.agent.traefik_task import CERTIFICATES, TraefikTas
 from meshswarm.formats import codec
 from meshswarm.ids import ServiceId
 from meshswarm.model.entry import EntryStatus
-from meshswarm.network.endpoints import Endpoint
+from meshswarm.network.endpoints import TaskEndpoint
 from meshswarm.network.routes import Routes
 
 log = logging.getLogger(__name__)
@@ -57,7 +57,7 @@ class Publisher:
     async def publish(
         self,
         routes: Routes,
-        entry: Endpoint,
+        entry: TaskEndpoint,
         certificates: bytes | None,
         challenges_url: str,
         holds_url: str = "",
@@ -87,7 +87,7 @@ class Publisher:
         self.status = status
 
     async def _publish(
-        self, routes: Routes, entry: Endpoint, more: Mapping[str, bytes], urls: tuple[str, str]
+        self, routes: Routes, entry: TaskEndpoint, more: Mapping[str, bytes], urls: tuple[str, str]
     ) -> EntryStatus:
         """Load documents until one is in force. Each refusal takes one more file out."""
         sources = sources_in(routes)

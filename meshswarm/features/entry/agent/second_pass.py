@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from meshswarm.entry.labels import Balancer, Tree
 from meshswarm.features.entry.decide.traefik import HELD, HELD_PORT
 from meshswarm.ids import TaskId
-from meshswarm.network.endpoints import Endpoint, Standing
+from meshswarm.network.endpoints import Standing, TaskEndpoint
 
 HOLD = "/hold/"
 
@@ -32,7 +32,7 @@ _IS_SMALL = f"HeaderRegexp(`Content-Length`, `^[1-9][0-9]{{0,{len(str(MAX_READ_B
 _HEADER = "X-Meshswarm-Held"
 
 
-def is_ready(tasks: Iterable[Endpoint]) -> bool:
+def is_ready(tasks: Iterable[TaskEndpoint]) -> bool:
     """Return whether requests go straight to these tasks. They wait for one that still starts, and
     avoid one that leaves."""
     return any(one.standing in (Standing.SERVING, Standing.SILENT) for one in tasks)
@@ -59,7 +59,9 @@ def held_name(balancer: str) -> str:
     return f"held+{balancer}"
 
 
-def second_pass(name: str, balancer: Balancer, entry: Endpoint, hold_url: str) -> dict[str, Tree]:
+def second_pass(
+    name: str, balancer: Balancer, entry: TaskEndpoint, hold_url: str
+) -> dict[str, Tree]:
     """Return the routers, middlewares and services through which requests wait for a balancer.
 
     Without `hold_url`, return only the way for the requests that have waited.

@@ -36,7 +36,7 @@ _REFUSAL = re.compile(r'"error":"[^"]*?/([\w-]+\.yml): ((?:[^"\\]|\\.){0,300})')
 
 
 @frozen(kw_only=True)
-class Verdict:
+class TraefikAnswer:
     """Traefik's answer to a document."""
 
     refused: Mapping[str, str] = Factory(dict)
@@ -77,7 +77,7 @@ class TraefikTask:
             raise Unavailable("its Traefik does not answer with metrics")
         return body.decode(errors="replace")
 
-    async def load(self, files: Mapping[str, bytes]) -> Verdict:
+    async def load(self, files: Mapping[str, bytes]) -> TraefikAnswer:
         """Replace the document. `CERTIFICATES` stays if it is not among the files.
 
         :raises MeshswarmError: if Traefik cannot be signalled, or does not answer.
@@ -92,18 +92,18 @@ class TraefikTask:
         except TimeoutError:
             raise Unavailable(f"Traefik has not taken its routes within {LOAD_S:g} s") from None
 
-    async def _verdict(self, token: str, names: Collection[str]) -> Verdict:
+    async def _verdict(self, token: str, names: Collection[str]) -> TraefikAnswer:
         pause_s, lines = 0.01, LOG_LINES[0]
         while True:
             await asyncio.sleep(pause_s)
             status, body = await self._ask(token)
             if status == HTTPStatus.OK:
-                return Verdict(disabled=_disabled(body))
+                return TraefikAnswer(disabled=_disabled(body))
             if not status:
                 raise Unavailable("Traefik does not answer")
             if pause_s > 0.05:  # most documents are in force by then
                 if refused := await self._refusals(names, lines):
-                    return Verdict(refused=refused)
+                    return TraefikAnswer(refused=refused)
                 lines = min(2 * lines, LOG_LINES[1])
             pause_s = min(1.5 * pause_s, 0.2)
 

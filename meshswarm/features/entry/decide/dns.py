@@ -39,7 +39,7 @@ History = Mapping[NodeId, tuple[bool, int]]
 
 
 @frozen(kw_only=True)
-class Target:
+class DnsTarget:
     """A node at which clients can reach the entry, whether or not it can serve at present."""
 
     addresses: tuple[str, ...]
@@ -53,12 +53,12 @@ class Target:
 
 
 @frozen(kw_only=True)
-class Goal:
+class DnsGoal:
     """All that the records depend on, apart from their present values."""
 
     dns: DnsSettings
     domains: tuple[str, ...]
-    targets: tuple[Target, ...]
+    targets: tuple[DnsTarget, ...]
     own: frozenset[str]
     """The addresses of all nodes."""
     mesh_names: frozenset[str]
@@ -75,7 +75,7 @@ def observed(view: View, before: History, now_ms: int) -> History:
     return after
 
 
-def goal_of(view: View, dns: DnsSettings, history: History | None, now_ms: int) -> Goal:
+def goal_of(view: View, dns: DnsSettings, history: History | None, now_ms: int) -> DnsGoal:
     """Return the goal. Without a history, as in a preview, only the nodes' present state counts."""
     settings, service = view.http_entries[ENTRY].settings, view.service_named(ENTRY)
     running = {one.node_id for one in view.tasks_of(service.id) if one.is_live} if service else ()
@@ -85,14 +85,14 @@ def goal_of(view: View, dns: DnsSettings, history: History | None, now_ms: int) 
         serves, since_ms = history[node.id] if history else (_can_serve(node, settings), 0)
         is_gone = node.state is NodeState.DOWN or node.is_shutting_down
         is_fit = serves and node.state is NodeState.READY
-        target = Target(
+        target = DnsTarget(
             addresses=tuple(_labelled(node) if LABEL in node.labels else _found(node, settings)),
             keeps=serves or (not is_gone and now_ms - since_ms < GRACE_MS),
             is_fit=is_fit,
             is_steady=is_fit and now_ms - since_ms >= STEADY_MS,
         )
         targets.append(target)
-    return Goal(
+    return DnsGoal(
         dns=dns,
         domains=tuple(sorted({host for one in specs for host in hosts_of(served_labels(one))})),
         targets=tuple(targets),
@@ -160,7 +160,7 @@ def aliases_of(name: str, records: Records) -> Iterator[str]:
         name = alias[0]
 
 
-def judged(name: str, records: Records, goal: Goal, former: Collection[str]) -> DomainRecords:
+def judged(name: str, records: Records, goal: DnsGoal, former: Collection[str]) -> DomainRecords:
     """Return what the domain has and should have. `former` are earlier addresses of nodes."""
     *_, last = aliases_of(name, records)
     owner = owner_of(last, records)
@@ -198,17 +198,19 @@ def _owners(names: Iterable[str], records: Records) -> set[str]:
     return {owner_of(one, records) for name in names for one in aliases_of(name, records)}
 
 
-def _candidates(present: Collection[str], targets: Collection[Target]) -> dict[str, list[Target]]:
+def _candidates(
+    present: Collection[str], targets: Collection[DnsTarget]
+) -> dict[str, list[DnsTarget]]:
     """Return one address of each node that is of the same kind as the present ones. If some of
     those are public, only public ones count."""
-    kind, found = min(map(_kind, present)), dict[str, list[Target]]()
+    kind, found = min(map(_kind, present)), dict[str, list[DnsTarget]]()
     for target in targets:
         if fitting := [one for one in target.addresses if _kind(one) == kind]:
             found.setdefault(min(fitting, key=lambda one: one not in present), []).append(target)
     return found
 
 
-def _wanted(present: Collection[str], targets: Collection[Target]) -> Collection[str]:
+def _wanted(present: Collection[str], targets: Collection[DnsTarget]) -> Collection[str]:
     """Return the addresses for one type of record, which a second look would leave alone.
 
     A node may prefer an address that it shares, once that is present. Later rounds only remove

@@ -13,7 +13,7 @@ from attrs import evolve
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.cluster.outbound.command import output_of
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.entry.decide.dns import Goal, History, goal_of, observed
+from meshswarm.features.entry.decide.dns import DnsGoal, History, goal_of, observed
 from meshswarm.features.entry.leader import dns_program
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
@@ -103,7 +103,7 @@ class DnsKeeper:
             await self._proposals.propose(PutDnsReport(report=report, dns=dns))
         self._seen, self._due_ms = inputs, steady_ms() + (self._pause_ms or RECHECK_MS)
 
-    async def _look(self, view: View, goal: Goal, *, writes: bool) -> DnsReport:
+    async def _look(self, view: View, goal: DnsGoal, *, writes: bool) -> DnsReport:
         """Run the program. Every failure is a report."""
         last, words = view.http_entries[ENTRY].dns, (sys.executable, "-P", "-m")
         if (secret := view.secrets.get(goal.dns.secret)) is None:

@@ -14,7 +14,7 @@ from attrs import evolve, field, frozen
 
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.entry.decide.dns import (
-    Goal,
+    DnsGoal,
     aliases_of,
     delegation_of,
     hidden_by,
@@ -41,7 +41,7 @@ _READ = ("A", "AAAA", "CNAME", "MX", "TXT")
 class Look:
     """The input of the program."""
 
-    goal: Goal
+    goal: DnsGoal
     token: bytes = field(repr=False)
     writes: bool
     former: tuple[str, ...] = ()

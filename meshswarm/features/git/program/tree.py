@@ -26,7 +26,7 @@ _POINTER = re.compile(rb"version \S+/spec/v1\r?\n(ext-.*\n)*oid sha256:\w{64}\r?
 _DAMAGED = "an object of the commit is missing or damaged"
 
 
-class Entry(NamedTuple):
+class TreeEntry(NamedTuple):
     """A file, link, folder or submodule of a commit."""
 
     path: bytes
@@ -40,7 +40,7 @@ class Entry(NamedTuple):
         return self.mode not in (S_IFDIR, _GITLINK)
 
 
-def entries_of(listing: bytes) -> list[Entry]:
+def entries_of(listing: bytes) -> list[TreeEntry]:
     """Read the output of `git ls-tree -rtlz`. Raises `Invalid` for a tree that is odd or large."""
     if listing.count(b"\0") > MAX_FILES:
         raise Invalid(f"the commit has more than {MAX_FILES} files and folders", hint=SMALLER)
@@ -58,13 +58,13 @@ def entries_of(listing: bytes) -> list[Entry]:
         if len(name) > MAX_NAME_BYTES or len(path) > MAX_PATH_BYTES or path.count(b"/") > MAX_DEPTH:
             raise _refused(path, "is too long")
         modes[path] = int(mode, 8)
-        entries.append(Entry(path, modes[path], id_, 0 if size == b"-" else int(size)))
+        entries.append(TreeEntry(path, modes[path], id_, 0 if size == b"-" else int(size)))
     if sum(one.size for one in entries) > MAX_BYTES:
         raise Invalid(f"the files of the commit have more than {MAX_BYTES >> 20} MiB", hint=SMALLER)
     return entries
 
 
-def write(entries: Sequence[Entry], into: Path, blobs: IO[bytes]) -> bytes:
+def write(entries: Sequence[TreeEntry], into: Path, blobs: IO[bytes]) -> bytes:
     """Fill an empty folder from the output of `git cat-file --batch`, and return the rest of it."""
     folders = [into]
     for entry in entries:
@@ -82,7 +82,7 @@ def write(entries: Sequence[Entry], into: Path, blobs: IO[bytes]) -> bytes:
     return blobs.read(1)
 
 
-def _write_blob(entry: Entry, path: Path, blobs: IO[bytes]) -> None:
+def _write_blob(entry: TreeEntry, path: Path, blobs: IO[bytes]) -> None:
     if blobs.readline() != b"%s blob %d\n" % (entry.id, entry.size):
         raise Failed(_DAMAGED)
     first = blobs.read(min(entry.size, PIECE_BYTES))

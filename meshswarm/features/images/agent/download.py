@@ -13,7 +13,7 @@ from meshswarm.features.images.agent.uploads import Uploads
 from meshswarm.formats import codec
 from meshswarm.formats.text_codes import ON_NO_NODE
 from meshswarm.model.image import Blob, Image, short
-from meshswarm.model.image_messages import READ, Location, Read, Source
+from meshswarm.model.image_messages import READ, ImageSource, Location, Read
 
 log = logging.getLogger(__name__)
 
@@ -118,7 +118,7 @@ class Download:
             raise
 
     async def _from_node(
-        self, source: Source, part: PartialBlob, *, waits: bool, insists: bool
+        self, source: ImageSource, part: PartialBlob, *, waits: bool, insists: bool
     ) -> None:
         read = Read(
             image=self.image.digest,

@@ -29,7 +29,7 @@ from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
 from meshswarm.model import image_messages as messages
 from meshswarm.model.image import DIGEST, Blob, Manifest, short
-from meshswarm.model.image_messages import Fetch, Inventory, Offer, Progress, Read
+from meshswarm.model.image_messages import Fetch, Inventory, ManifestRequest, Progress, Read
 from meshswarm.model.task import Reason
 from meshswarm.pacing.waiting import wait_at_most
 
@@ -290,7 +290,7 @@ class ImageService:
         return Reply([codec.unstructure(await self._exported(found, name)), found.id])
 
     async def _offer(self, request: Request) -> Reply:
-        offer: Offer = codec.structure(request.body, Offer, lenient=True)
+        offer: ManifestRequest = codec.structure(request.body, ManifestRequest, lenient=True)
         copy, pulled = self._store.own_name(offer.digest), f"{offer.repository}@{offer.digest}"
         found = await self._store.inspect(pulled) or await self._store.inspect(copy)
         if found is None or found.platform != offer.platform:

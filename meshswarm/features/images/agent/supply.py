@@ -14,7 +14,7 @@ from meshswarm.features.images.agent.image_transfer import Transfer, disk_error
 from meshswarm.features.images.agent.image_transfers import Transfers
 from meshswarm.formats import codec
 from meshswarm.model.image import Image, ImageName, Manifest, platform_of, repository_of
-from meshswarm.model.image_messages import OFFER, Location, Offer
+from meshswarm.model.image_messages import OFFER, Location, ManifestRequest
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
 
@@ -73,7 +73,9 @@ class Supply:
     async def copied(self, spec: TaskSpec, report: Report) -> tuple[str, str] | None:
         """Get an image of a registry from a node that has it."""
         name, digest = str(spec.image), spec.image_digest
-        offer = Offer(repository=repository_of(name), digest=digest, platform=self._wanted(spec))
+        offer = ManifestRequest(
+            repository=repository_of(name), digest=digest, platform=self._wanted(spec)
+        )
         failure: MeshswarmError | None = None
         with self._translated():
             for source in (await self._cluster.find(digest)).others:

@@ -40,7 +40,7 @@ COMING = (PoolPhase.ADDING, PoolPhase.JOINING)
 
 
 @frozen(kw_only=True)
-class Verdict:
+class PoolDecision:
     """The next step of a pool, and the reasons for what does not happen."""
 
     step: StepPool | None
@@ -57,7 +57,7 @@ def decide_pool(
     now_ms: int,
     answers: Iterable[ProviderAnswer] = (),
     leading_ms: int = ALWAYS_MS,
-) -> Verdict:
+) -> PoolDecision:
     """Return the pool's next step.
 
     `answers` are those that no step has taken in yet. The leader has led for `leading_ms`.
@@ -73,7 +73,7 @@ def decide_pool(
     why = _grow(draft, demand) if is_settled else ""
     if is_settled:
         notes |= _shrink(draft)
-    return Verdict(step=draft.command(), demand=demand, why=why or demand.unfit, notes=notes)
+    return PoolDecision(step=draft.command(), demand=demand, why=why or demand.unfit, notes=notes)
 
 
 def _follow(

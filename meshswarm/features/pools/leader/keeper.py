@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from attrs import define
 
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.cluster.members.join_token import JoinToken
+from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.cluster.outbound import command
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.pools.decide.kept_nodes import check_step
@@ -165,7 +165,7 @@ class PoolKeeper:
     async def _token(self, name: str, node: str) -> str:
         """Create a join token for the node. Only its digest enters the log."""
         own = self._driver.core.id
-        token = JoinToken.new(sorted(self._membership.managers, key=lambda peer: peer.id != own))
+        token = TokenContent.new(sorted(self._membership.managers, key=lambda peer: peer.id != own))
         digest = token.command(NodeRole.WORKER).digest
         await self._proposals.propose(
             PutPoolToken(name=name, node=node, token_id=token.id, digest=digest)

@@ -47,7 +47,7 @@ FORMER_POOL = (
 )
 
 
-class Step:
+class TransferStep:
     """One attempt at the present phase of `row`."""
 
     def __init__(

@@ -16,7 +16,7 @@ from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.agent.volumes.standby import CheckStart
 from meshswarm.errors import Denied, MeshswarmError, Unavailable
 from meshswarm.features.volume_transfers.agent.sending import serve_volumes
-from meshswarm.features.volume_transfers.agent.steps import Fetch, Reach, Require, Step
+from meshswarm.features.volume_transfers.agent.steps import Fetch, Reach, Require, TransferStep
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call
@@ -112,7 +112,7 @@ class Transfers:
         )
         report = ReportTransfer(id=row.id, node_id=node_id, phase=row.phase, attempt=attempt)
         images = self._images.get(row.id, ())
-        step = Step(row, self.data, self._reach, self._require, self._fetch, images)
+        step = TransferStep(row, self.data, self._reach, self._require, self._fetch, images)
         if self._check_start is not None and row.id in self._specs:
             step.find_obstacle = partial(self._check_start, self._specs[row.id], row.names)
         async with asyncio.TaskGroup() as group:
@@ -124,7 +124,7 @@ class Transfers:
             if self._rows[row.id].phase is row.phase:
                 await asyncio.sleep(1)
 
-    async def _tell_progress(self, report: ReportTransfer, step: Step) -> None:
+    async def _tell_progress(self, report: ReportTransfer, step: TransferStep) -> None:
         """Report until the cluster refuses a report, which ends the attempt."""
         for turn in count(1):
             await asyncio.sleep(REPORT_S)
@@ -143,7 +143,7 @@ class Transfers:
                 await asyncio.sleep(REPORT_S)
 
 
-async def _result(report: ReportTransfer, step: Step) -> ReportTransfer:
+async def _result(report: ReportTransfer, step: TransferStep) -> ReportTransfer:
     try:
         await step.take()
     except MeshswarmError as error:

@@ -7,7 +7,7 @@ a sentence of ours; from others the wrapping is removed.
 import re
 
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.model.registry import RegistryAnswer, Verdict, is_rate_limit, registry_of
+from meshswarm.model.registry import AnswerKind, RegistryAnswer, is_rate_limit, registry_of
 from meshswarm.model.task import Reason
 
 _WRAPPING = re.compile(
@@ -120,12 +120,12 @@ def registry_refusal(message: str) -> RegistryAnswer:
     """Return the meaning of the engine's message about a failed request to a registry."""
     message = " ".join(message.split())[:500]
     if is_rate_limit(message):
-        return RegistryAnswer(Verdict.NO_ANSWER, message)
+        return RegistryAnswer(AnswerKind.NO_ANSWER, message)
     cause = found[2] if (found := _REGISTRY.search(message)) else message
     if is_denial(message):
-        return RegistryAnswer(Verdict.DENIED, cause)
+        return RegistryAnswer(AnswerKind.DENIED, cause)
     is_unknown = _UNKNOWN.search(message) is not None
-    return RegistryAnswer(Verdict.UNKNOWN_IMAGE if is_unknown else Verdict.NO_ANSWER, cause)
+    return RegistryAnswer(AnswerKind.UNKNOWN_IMAGE if is_unknown else AnswerKind.NO_ANSWER, cause)
 
 
 def failure_of(message: str, otherwise: Reason) -> RuntimeFailure:

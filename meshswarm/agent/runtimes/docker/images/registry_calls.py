@@ -21,10 +21,10 @@ from meshswarm.agent.runtimes.docker.images.pull import message_of, with_retries
 from meshswarm.model.registry import (
     ASK_S,
     CHECK_S,
+    AnswerKind,
     Credentials,
     EngineCopy,
     RegistryAnswer,
-    Verdict,
     repository_of,
 )
 from meshswarm.model.task import Reason
@@ -63,7 +63,7 @@ class RegistryCalls(EngineConnection):
             refusals = []
             for login in logins_for(repository_of(image), of_cluster):
                 answer = with_retries(partial(_digest, client, image, login), lambda x: x.message)
-                if answer.verdict is not Verdict.DENIED:
+                if answer.verdict is not AnswerKind.DENIED:
                     return answer
                 refusals.append(answer)
             return refusals[0]  # the last attempt may have had no login
@@ -75,9 +75,9 @@ class RegistryCalls(EngineConnection):
             try:
                 response = client.post(url, json=auth_config(host, credentials), timeout=CHECK_S)
             except requests.Timeout:
-                return RegistryAnswer(Verdict.NO_ANSWER, f"no answer within {CHECK_S:g} s")
+                return RegistryAnswer(AnswerKind.NO_ANSWER, f"no answer within {CHECK_S:g} s")
         if response.ok:
-            return RegistryAnswer(Verdict.ACCEPTED)
+            return RegistryAnswer(AnswerKind.ACCEPTED)
         return registry_refusal(Login.of(host, credentials).hidden_in(message_of(response.content)))
 
 
@@ -86,9 +86,9 @@ def _digest(client: APIClient, image: str, login: Login) -> RegistryAnswer:
     try:
         response = client.get(url, headers=login.headers, timeout=ASK_S)
     except requests.Timeout:
-        return RegistryAnswer(Verdict.NO_ANSWER, f"no answer within {ASK_S:g} s")
+        return RegistryAnswer(AnswerKind.NO_ANSWER, f"no answer within {ASK_S:g} s")
     if response.ok:
-        return RegistryAnswer(Verdict.ACCEPTED, digest=response.json()["Descriptor"]["digest"])
+        return RegistryAnswer(AnswerKind.ACCEPTED, digest=response.json()["Descriptor"]["digest"])
     return registry_refusal(login.hidden_in(message_of(response.content)))
 
 
