@@ -17,10 +17,7 @@ from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.priorities import turn_of
 from meshswarm.control.standby.candidates import STALL_MS, can_own, is_open, takers_of
-from meshswarm.control.standby.capacity import (
-    lack_of_capacity,
-    lack_on_primary,
-)
+from meshswarm.control.standby.capacity import lack_of_capacity, lack_on_primary
 from meshswarm.control.standby.leaving import (
     cause_to_leave,
     close_failback,
@@ -101,9 +98,8 @@ def groups_rest(state: PassState) -> bool:
         or any(one.obstacle for one in row.standbys)
         for row in view.volume_sets.values()
     )
-    return not is_timed and all(
-        x.state in ANSWERING and not x.conditions for x in view.nodes.values()
-    )
+    are_well = (node.state in ANSWERING and not node.conditions for node in view.nodes.values())
+    return not is_timed and all(are_well)
 
 
 def drive_takeovers(
@@ -135,9 +131,8 @@ def patience_ms(view: View, row: VolumeGroup, policy: LivenessPolicy) -> int:
     """Return how long the primary must be silent before a standby takes over."""
     primary = view.nodes.get(row.primary)
     asked_ms = (round(1_000 * (one.task.lost_after_s or 0)) for one in members_of(view, row))
-    return max(
-        _fenced_ms(row, policy, primary.restart_ms if primary else 0), policy.down_ms, *asked_ms
-    )
+    restart_ms = primary.restart_ms if primary else 0
+    return max(_fenced_ms(row, policy, restart_ms), policy.down_ms, *asked_ms)
 
 
 def _fenced_ms(row: VolumeGroup, policy: LivenessPolicy, restart_ms: int = 0) -> int:
@@ -274,9 +269,8 @@ def _may_seize(view: View, row: VolumeGroup, now_ms: int) -> bool:
     primary = view.nodes[row.primary]
     is_ill = primary.is_unhealthy_for_groups and not primary.suffers(ConditionKind.STOPPING)
     nodes = (view.nodes[one.node_id] for one in takers_of(view, row) if _is_new(row, one, now_ms))
-    has_candidate = any(
-        _takes_group(view, row, x) and not x.description.low_volume_pool for x in nodes
-    )
+    takers = (node for node in nodes if _takes_group(view, row, node))
+    has_candidate = any(not node.description.low_volume_pool for node in takers)
     return is_ill and has_candidate and not _is_unused(view, row)
 
 
@@ -323,20 +317,17 @@ def _plan(state: PassState, row: VolumeGroup) -> None:
     if row.moves_to is not None and not can_start_groups(view, row.moves_to):
         state.do(CancelTakeover(id=row.id, takeover=0, message=_dropped_out(view, row.moves_to)))
         return
-    if (to := row.moves_to) and (
-        lack := why_cannot_start(view, row, to) or lack_of_capacity(view, row, to)
-    ):
+    to = row.moves_to
+    if to and (lack := why_cannot_start(view, row, to) or lack_of_capacity(view, row, to)):
         state.do(CancelTakeover(id=row.id, takeover=0, message=lack))
         return
-    unhealthy_ms = max(
-        (one.at_ms for one in primary.events if one.event == UNHEALTHY_EVENT), default=0
-    )
+    events = (event for event in primary.events if event.event == UNHEALTHY_EVENT)
+    unhealthy_ms = max((event.at_ms for event in events), default=0)
     if primary.suffers(ConditionKind.STOPPING) and state.now_ms < unhealthy_ms + TOGETHER_MS:
         state.wake(unhealthy_ms + TOGETHER_MS)
         return
-    is_urgent = primary.is_shutting_down or (
-        unhealthy_ms > row.failed_ms and primary.is_unhealthy_for_groups
-    )
+    has_worsened = unhealthy_ms > row.failed_ms and primary.is_unhealthy_for_groups
+    is_urgent = primary.is_shutting_down or has_worsened
     if row.failure and not is_urgent and state.now_ms < (again_ms := _again_ms(view, row)):
         state.wake(again_ms)
         return
@@ -356,9 +347,8 @@ def _again_ms(view: View, row: VolumeGroup) -> int:
 
 
 def _cannot_serve(view: View, row: VolumeGroup) -> bool:
-    return (
-        row.is_gone or not can_start_groups(view, row.primary) or bool(lack_on_primary(view, row))
-    )
+    is_broken = row.is_gone or not can_start_groups(view, row.primary)
+    return is_broken or bool(lack_on_primary(view, row))
 
 
 def _takes_group(view: View, row: VolumeGroup, node: Node) -> bool:
@@ -376,9 +366,8 @@ def _why_kept_off(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     its synchronous copy has the last writes already.
     """
     primary = view.nodes[row.primary]
-    if not row.policy.streams and (
-        primary.is_shutting_down or primary.suffers(ConditionKind.STOPPING)
-    ):
+    goes_off = primary.is_shutting_down or primary.suffers(ConditionKind.STOPPING)
+    if goes_off and not row.policy.streams:
         return ""
     # no new copy can be made
     is_rescue = not row.policy.streams and gives_no_snapshot(primary, row)
@@ -414,9 +403,8 @@ def _cannot_hand_over(view: View, row: VolumeGroup) -> bool:
 
 def target_of(view: View, row: VolumeGroup) -> NodeId | None:
     """Return the standby to which the volume group can move now. Jobs and restores finish first."""
-    users = (
-        tasks_using(view, row.primary, row.volumes) if can_start_groups(view, row.primary) else ()
-    )
+    can_start = can_start_groups(view, row.primary)
+    users = tasks_using(view, row.primary, row.volumes) if can_start else ()
     has_job = any(task.service_id in view.runs for task in users)
     if not row.is_ready or has_job or is_being_restored(view, row):
         return None
@@ -424,17 +412,13 @@ def target_of(view: View, row: VolumeGroup) -> NodeId | None:
     if stays_in_shutdown(view, row):
         return None
     # A copy that is behind may still catch up once the tasks have stopped.
-    is_last_chance = primary.is_shutting_down or (
-        primary.suffers(ConditionKind.LINK) and not row.failure
-    )
-    is_last_chance &= not row.policy.streams
+    is_lossy = primary.suffers(ConditionKind.LINK) and not row.failure
+    is_last_chance = (primary.is_shutting_down or is_lossy) and not row.policy.streams
     states = (CopyState.WHOLE, CopyState.BEHIND) if is_last_chance else (CopyState.WHOLE,)
     copies = (one for state in states for one in row.standbys if one.state is state)
     nodes = (view.nodes.get(one.node_id) for one in copies)
     able = [node.id for node in nodes if node and _takes_group(view, row, node) and is_able(node)]
-    able.sort(
-        key=lambda one: (bool(lack_of_capacity(view, row, one)), not is_open(view.nodes[one]))
-    )
+    able.sort(key=lambda to: (bool(lack_of_capacity(view, row, to)), not is_open(view.nodes[to])))
     able.sort(key=lambda one: bool(why_cannot_start(view, row, one)))
     if row.moves_to in able:
         return row.moves_to if _is_ready_to_follow(view, row, row.moves_to) else None
@@ -487,9 +471,8 @@ def _hand_over(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:
     if is_late and may_seize:
         _seize(state, row)
         return
-    is_able = can_start_groups(view, target) and not view.nodes[target].suffers(
-        ConditionKind.STOPPING
-    )
+    can_start = can_start_groups(view, target)
+    is_able = can_start and not view.nodes[target].suffers(ConditionKind.STOPPING)
     if is_late or not is_able:
         why = row.obstacle or (standby.obstacle if standby else "")
         message = f"it did not end within {span(allowed_ms)}{why and f': {why}'}"

@@ -266,11 +266,9 @@ class BtrfsPool:
             await self._do(_make_live, new, folder, epoch)
 
     async def _retained(self, group_id: str, base: str) -> Path:
-        if (
-            retained := await self.retained(group_id, int(base.removeprefix(RETAINED_PREFIX)))
-        ) is None:
+        if not (found := await self.retained(group_id, int(base.removeprefix(RETAINED_PREFIX)))):
             raise Conflict("the retained data is gone", hint="meshswarm backup ls")
-        return self.root / "asides" / retained.id
+        return self.root / "asides" / found.id
 
     async def retained(self, group_id: str, epoch: int) -> RetainedData | None:
         """Return the retained data of this epoch; None if there is none."""
@@ -286,10 +284,8 @@ class BtrfsPool:
                 await self._do(self._volume(group_id, name).hide)
             # No snapshot has the subvolumes that a task has created.
             if names and (keeps or await self._do(system.has_subvolumes, folder / "live")):
-                retained = (
-                    self.root / "asides" / f"{group_id}.{epoch}.{time.time_ns() // 1_000_000}"
-                )
-                await self._do((folder / "live").rename, retained)
+                target = self.root / "asides" / f"{group_id}.{epoch}.{time.time_ns() // 1_000_000}"
+                await self._do((folder / "live").rename, target)
                 await self._do(system.sync, self.root)
             else:
                 await self.discard(folder / "live")
@@ -383,12 +379,10 @@ class BtrfsPool:
     async def retain(self, group_id: str, name: str, label: str) -> None:
         """Create retained data from a kept snapshot, unless that was done before."""
         retained = self.root / "asides" / id_of_snapshot(group_id, name)
-        clone = self.root / "trash" / secrets.token_hex(8)
+        data, clone = self._data(group_id, name), self.root / "trash" / secrets.token_hex(8)
         async with self.used():
             if not await self._do(retained.exists):
-                await system.run(
-                    "btrfs", "subvolume", "snapshot", self._data(group_id, name), clone
-                )
+                await system.run("btrfs", "subvolume", "snapshot", data, clone)
                 await self._do(publish, clone, retained, label)
 
     @asynccontextmanager
@@ -397,10 +391,8 @@ class BtrfsPool:
 
         The snapshot lies in the trash, so that it is swept away if this process dies.
         """
-        live, copy = (
-            self.root / "sets" / group_id / "live",
-            self.root / "trash" / f"backup-{group_id}",
-        )
+        live = self.root / "sets" / group_id / "live"
+        copy = self.root / "trash" / f"backup-{group_id}"
         async with self.used():
             await self.discard(copy)
             await self._check_flat(live)

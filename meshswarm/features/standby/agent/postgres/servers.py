@@ -146,9 +146,8 @@ class PostgresServers:
             return new
         if not base.startswith(RETAINED_PREFIX):
             return self.pool.folder(group_id, base)
-        if (
-            retained := await self.retained(group_id, int(base.removeprefix(RETAINED_PREFIX)))
-        ) is None:
+        epoch = int(base.removeprefix(RETAINED_PREFIX))
+        if (retained := await self.retained(group_id, epoch)) is None:
             raise Conflict("the retained data is gone", hint="meshswarm backup ls")
         return GroupFolder(self.pool.root / "asides" / retained.id)
 
