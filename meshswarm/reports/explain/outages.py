@@ -26,7 +26,9 @@ from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import kept_for
 from meshswarm.store.view import Table, View
 
-TABLES = tuple(dict.fromkeys((*standby.TABLES, *backups.TABLES, Table.NODE_POOLS)))
+TABLES: tuple[Table, ...] = tuple(
+    dict.fromkeys((*standby.TABLES, *backups.TABLES, Table.NODE_POOLS))
+)
 """The tables from which outages and their ways out are derived."""
 
 

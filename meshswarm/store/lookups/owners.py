@@ -15,7 +15,9 @@ from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import View
 
-STACK, VOLUME, NETWORK = "stack", "volume", "network"
+STACK = "stack"
+VOLUME = "volume"
+NETWORK = "network"
 
 Named = tuple[str, str]
 """The kind and the name of an object."""
