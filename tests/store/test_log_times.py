@@ -40,7 +40,7 @@ ATTRIBUTES = {
         Secret.created_at Secret.updated_at SecretsKey.created_at Service.created_at
         Service.retried_at Service.updated_at Stack.created_at Stack.updated_at
         StackRevision.created_at Standby.since Step.at Stream.alone Stream.held Switch.at
-        Takeover.began Takeover.last_seen Task.created_at VolumeSet.failed
+        Takeover.began Takeover.last_seen Task.created_at VolumeGroup.failed
         VolumeTransfer.advanced_at VolumeTransfer.started_at
     """,
     Kind.OTHER: """
