@@ -21,9 +21,9 @@ def hcloud(*arguments: str) -> str:
 
 def assign(address: str, server: str) -> None:
     """Lead the floating IP with this address to the server. One of IPv6 is a whole network."""
-    for one in json.loads(hcloud("floating-ip", "list", "-o", "json")) or ():
-        if ip_address(address) in ip_network(one["ip"]):
-            hcloud("floating-ip", "assign", str(one["id"]), server)
+    for load in json.loads(hcloud("floating-ip", "list", "-o", "json")) or ():
+        if ip_address(address) in ip_network(load["ip"]):
+            hcloud("floating-ip", "assign", str(load["id"]), server)
             return
     sys.exit(f"the project has no floating IP {address}")
 

@@ -442,6 +442,6 @@ def manager_peers(managers: Iterable[KnownManager]) -> list[Peer]:
     """Return the managers as peers."""
     role = PeerRole.MANAGER
     return [
-        Peer(name=one.name, role=role, public_key=one.public_key, address=one.address)
-        for one in managers
+        Peer(name=manager.name, role=role, public_key=manager.public_key, address=manager.address)
+        for manager in managers
     ]

@@ -134,8 +134,8 @@ def _sendable(text: str) -> str:
 
 def _logs_of_hosts(item: pytest.Item) -> list[tuple[str, str]]:
     """Return the end of each node's log, since the hosts go with their fixture."""
-    given = (getattr(one, "hosts", one) for one in getattr(item, "funcargs", {}).values())
-    folders = {one.folder for one in given if type(one).__name__ == "Fleet"}
+    given = (getattr(value, "hosts", value) for value in getattr(item, "funcargs", {}).values())
+    folders = {name.folder for name in given if type(name).__name__ == "Fleet"}
     logs = sorted(log for folder in folders for log in folder.glob("*.log") if "." not in log.stem)
     return [(log.name, log.read_text(errors="replace")[-6_000:]) for log in logs]
 

@@ -50,9 +50,11 @@ def imported_by(source: Path) -> set[str]:
 def test_the_declared_packages_are_the_imported_ones() -> None:
     names = set().union(*map(imported_by, SOURCES)) - sys.stdlib_module_names - {"meshswarm"}
     owners = packages_distributions()
-    imported = {canonicalize_name(one) for name in names for one in owners.get(name, [name])}
+    imported = {canonicalize_name(owner) for name in names for owner in owners.get(name, [name])}
     not_imported = {"tzdata", "pip"}  # zoneinfo loads the one, and the other runs as a program
-    assert {canonicalize_name(one.name) for one in DECLARED} == imported | not_imported
+    assert {
+        canonicalize_name(requirement.name) for requirement in DECLARED
+    } == imported | not_imported
 
 
 def test_the_lowest_versions_are_the_tested_ones() -> None:

@@ -41,7 +41,7 @@ def bypasses(source, *, may_read_sizes=False):
     for node in ast.walk(ast.parse(source)):
         match node:
             case ast.ImportFrom(module=str(module)) if "control.scheduling" in module:
-                yield from (one.name for one in node.names if one.name in READ_A_LOAD)
+                yield from (name.name for name in node.names if name.name in READ_A_LOAD)
             case ast.Attribute(value=ast.Name("filters" | "port_clashes")):
                 yield from {node.attr} & READ_A_LOAD
             case ast.Attribute(value=ast.Attribute(attr="description") | ast.Name("description")):
@@ -60,7 +60,7 @@ def test_no_module_judges_capacity_without_fit():
         name, source = str(path.relative_to(PACKAGE)), path.read_text()
         if name not in JUDGES and ("scheduling" in source or ".resources" in source):
             found += [(name, x) for x in bypasses(source, may_read_sizes=name in READERS_OF_SIZES)]
-    assert [] == [one for one in found if one != SHORTCUT]
+    assert [] == [path for path in found if path != SHORTCUT]
 
 
 @pytest.mark.parametrize("name", READERS_OF_SIZES)

@@ -45,7 +45,7 @@ def needed_by(*requirements):
         if name not in found:
             found.add(name)
             needs = map(Requirement, requires(name) or ())
-            waiting += [one for one in needs if not one.marker or one.marker.evaluate()]
+            waiting += [needed for needed in needs if not needed.marker or needed.marker.evaluate()]
     return found
 
 

@@ -118,19 +118,19 @@ def readings(sources):
         for node in ast.walk(tree):
             if isinstance(node, ast.ImportFrom) and node.module != text_codes.__name__:
                 origin = node.module.removeprefix("meshswarm.").replace(".", "/") + ".py"
-                constants |= own.get(origin, set()) & {one.name for one in node.names}
+                constants |= own.get(origin, set()) & {name.name for name in node.names}
         constants -= {"NO_QUORUM", *STORED_NAMES, *SHARED_CONSTANTS.get(path, ())}
         for node in ast.walk(tree):
-            if any(has_words(one, constants) for one in looked_for(node)):
+            if any(has_words(part, constants) for part in looked_for(node)):
                 yield f"{path}:{node.lineno}: {ast.unparse(node)[:90]}"
 
 
 def test_no_code_reads_a_sentence():
     """Give the fact a field or a class. Only what a release has stored may be a text code."""
-    sources = {str(one.relative_to(PACKAGE)): one.read_text() for one in PACKAGE.rglob("*.py")}
+    sources = {str(path.relative_to(PACKAGE)): path.read_text() for path in PACKAGE.rglob("*.py")}
     found = sorted(readings(sources))
     allowed = (*OF_OTHER_PROGRAMS, *OF_OUR_FORMATS, *STILL_REWORDING)
-    assert [] == [one for one in found if not one.startswith(allowed)]
+    assert [] == [path for path in found if not path.startswith(allowed)]
 
 
 def test_the_search_finds_each_way_to_read_a_sentence():
@@ -144,7 +144,7 @@ def test_the_search_finds_each_way_to_read_a_sentence():
         "row.kind == 'volume' or name.startswith(f'{stack}_')",
     ]
     found = readings({"a.py": "FULL = 'its disk is full'", "b.py": "\n".join(lines)})
-    assert [2, 3, 4, 5, 6] == sorted(int(one.split(":")[1]) for one in found)
+    assert [2, 3, 4, 5, 6] == sorted(int(path.split(":")[1]) for path in found)
 
 
 def test_text_codes_keep_the_values_that_releases_have_stored():

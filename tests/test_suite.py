@@ -86,10 +86,10 @@ def test_nothing_else_is_repeated(change):
 
 
 def test_the_lists_name_tests_that_exist_and_repeat_only_pages_and_terminals():
-    for file, _, name in (one.partition("::") for one in verdict.REPEATABLE):
+    for file, _, name in (test.partition("::") for test in verdict.REPEATABLE):
         assert f"def {name}" in (ROOT / file).read_text()
         assert file.startswith("tests/api/dashboard/") or "terminal" in file or "top" in file
-    assert [] == [one for one in LONGEST if not (ROOT / one).exists()]
+    assert [] == [test for test in LONGEST if not (ROOT / test).exists()]
 
 
 @pytest.mark.slow
@@ -146,7 +146,7 @@ def test_in_ci_nothing_is_skipped_or_expected_to_fail(project, monkeypatch, is_c
     }
     files = {f"test_{name}": text for name, text in tests.items()}
     result = measured(project("--continue-on-collection-errors", **files))
-    failed = {Path(one.partition("::")[0]).stem for one in result.failed}
+    failed = {Path(test.partition("::")[0]).stem for test in result.failed}
     assert ((1, set(files)) if is_ci else (0, set())) == (result.code, failed)
 
 
@@ -269,7 +269,7 @@ def gate(tmp_path, monkeypatch, capfd):
             except KeyboardInterrupt:
                 code = 130
         parts = "".join(ran.read_text().replace("prepare", "").split())
-        return code, parts, [" ".join(one.split()) for one in capfd.readouterr().out.splitlines()]
+        return code, parts, [" ".join(line.split()) for line in capfd.readouterr().out.splitlines()]
 
     yield run
     signal.signal(signal.SIGINT, handler)
@@ -324,7 +324,7 @@ def test_the_ledger_forgets_the_oldest_trees(gate, monkeypatch):
     os.utime(*ledger.FOLDER.iterdir(), (0, 0))
     Path("source").write_text("two")
     gate("a")
-    assert [ledger.tree_of(Path.cwd())] == [one.name for one in ledger.FOLDER.iterdir()]
+    assert [ledger.tree_of(Path.cwd())] == [path.name for path in ledger.FOLDER.iterdir()]
 
 
 def test_a_word_selects_a_part_or_a_whole_family_and_no_other_beginning():
@@ -373,7 +373,7 @@ def test_a_part_beside_others_counts_when_it_fails(capfd):
     run = Run()
     with run.beside(Part("beside", ("-c", "print('said' * 2); exit(7)"))):
         run.do(Part("front", ("-c", "pass")))
-    assert {"beside": 7, "front": 0} == {one.part.name: one.code for one in run.results}
+    assert {"beside": 7, "front": 0} == {result.part.name: result.code for result in run.results}
     assert capfd.readouterr().out.endswith("saidsaid\n")
 
 

@@ -31,10 +31,10 @@ def test_a_failure_shrinks_to_the_steps_that_matter():
     needed = [Step("up"), Step("build"), Step("run")]
 
     def attempt(steps):
-        fails = needed == [one for one in steps if one in needed]
+        fails = needed == [step for step in steps if step in needed]
         return [Finding(fault="output: old", steps=steps, script=(), output="")] * fails
 
-    steps = [step for one in needed for step in (*[Step("ps")] * 6, one)]
+    steps = [step for other in needed for step in (*[Step("ps")] * 6, other)]
     assert needed == shrunk(attempt(steps)[0], attempt).steps
 
 
@@ -49,7 +49,7 @@ def test_a_failure_shrinks_to_the_steps_that_matter():
 )
 def test_a_broken_promise_is_a_fault(line, seen, rows, kind):
     faults = promises.unkept(Step(line), PROJECT, seen, rows)
-    assert [kind] == [one.partition(":")[0] for one in faults]
+    assert [kind] == [fault.partition(":")[0] for fault in faults]
 
 
 @pytest.mark.parametrize(
@@ -74,12 +74,12 @@ def test_another_order_than_that_of_compose_is_a_fault():
 )
 def test_only_since_may_add_the_log_of_a_removed_service(line, ours, theirs, faults):
     printed = (subprocess.CompletedProcess((), 0, text, "") for text in (ours, theirs))
-    sides = (evolve(outcome(), done=one, tokens={"admin": "old"}) for one in printed)
+    sides = (evolve(outcome(), done=done, tokens={"admin": "old"}) for done in printed)
     assert faults == len(list(oracle.disagreements(Step(line), PROJECT, *sides)))
 
 
 def test_the_manual_has_each_difference_that_the_walker_excuses():
-    source = "".join(one.read_text() for one in Path(oracle.__file__).parent.glob("*.py"))
+    source = "".join(path.read_text() for path in Path(oracle.__file__).parent.glob("*.py"))
     assert {True} == set(map(oracle.intended, re.findall(r'intended\("(.+?)"\)', source)))
 
 

@@ -71,7 +71,7 @@ def faults_in(text):
 def test_messages_use_the_words_of_the_field():
     any_word = re.compile(rf"(?i)\b({'|'.join(PRIVATE.values())})\b")
     faults, used = [], set()
-    for path, text in (one for one in texts() if any_word.search(one[1])):
+    for path, text in (text for text in texts() if any_word.search(text[1])):
         name, rest = str(path.relative_to(PACKAGE)), text
         for allowed in EXCEPTIONS.get(name, ()):
             if allowed in rest:
@@ -79,7 +79,7 @@ def test_messages_use_the_words_of_the_field():
                 rest = rest.replace(allowed, "")
         faults += [f"{name}: {fault} in {text[:100]!r}" for fault in faults_in(rest)]
     assert [] == sorted(faults)
-    assert used == {(name, one) for name, some in EXCEPTIONS.items() for one in some}
+    assert used == {(name, node) for name, some in EXCEPTIONS.items() for node in some}
 
 
 NEVER = re.compile(
@@ -112,7 +112,9 @@ def test_docstrings_and_comments_use_the_words_of_the_field():
 
 def test_the_manual_uses_the_words_of_the_field():
     pages = [*PACKAGE.rglob("*.md"), PACKAGE.parent / "README.md"]
-    assert [] == [(one.name, word) for one in pages for word in private_words_in(one.read_text())]
+    assert [] == [
+        (page.name, word) for page in pages for word in private_words_in(page.read_text())
+    ]
 
 
 def test_code_and_links_may_have_a_private_word():

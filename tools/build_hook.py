@@ -19,4 +19,6 @@ class FrontEndPackages(BuildHookInterface[Any]):
         except packages["NotFetched"] as error:
             self.app.display_warning(f"the dashboard will have no terminal: {error}")
         folder = packages["FOLDER"].relative_to(root)
-        build_data["artifacts"] += [f"/{folder}/{one.folder}/" for one in packages["PACKAGES"]]
+        build_data["artifacts"] += [
+            f"/{folder}/{package.folder}/" for package in packages["PACKAGES"]
+        ]

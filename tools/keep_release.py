@@ -163,13 +163,13 @@ class Cluster:
             return (x for row in self.cli.rows("volume", "ls") for x in row["standbys"] or ())
 
         time.sleep(2)
-        eventually(lambda: [True, True] == [has_all(one) for one in copies()])
+        eventually(lambda: [True, True] == [has_all(copy) for copy in copies()])
 
     def move(self, volume: str, node: str) -> None:
         """Make this node the volume's primary."""
         self.await_copies()
         state = view(self.hosts)
-        (row,) = (one for one in state.volume_sets.values() if volume in one.names)
+        (row,) = (group for group in state.volume_sets.values() if volume in group.names)
         if state.nodes[row.primary].name != node:
             self.run("volume", "move", volume, "--to", node)
 
@@ -177,7 +177,7 @@ class Cluster:
         """Give the cluster its images, a secret, a client, the entry and the stack."""
         engines, tiny = self.hosts.engines, Layer()
         postgres.put_image(*engines.values())
-        http_entry.put_traefik(self.folder, *(one.url for one in engines.values()))
+        http_entry.put_traefik(self.folder, *(engine.url for engine in engines.values()))
         tiny.file("/note", "a pushed image")
         engines["n1"].load(Image(layer=tiny.close(), variables={}).saved("note:1"))
         eventually(lambda: self.cli.try_("node", "ls", "-o", "json").stdout.count('"ready"') == 2)
@@ -206,7 +206,7 @@ class Cluster:
         self.write_rows(100)
         create_cheap_repository(self.folder / "repository", PASSPHRASE)
         self.run("backup", "enable", self.folder / "repository", "--schedule=off", "--drill=off")
-        eventually(lambda: any(one.ended_at_ms for one in view(self.hosts).backups.values()))
+        eventually(lambda: any(backup.ended_at_ms for backup in view(self.hosts).backups.values()))
         self.write_rows(200)
         self.write_rows(300)
         self.move("shop_rows", "n1")  # so the WAL has a second timeline
@@ -228,7 +228,7 @@ class Cluster:
     def has_curve(self) -> bool:
         """Return whether the curve of `web` shows requests."""
         points = read_points(self.folder / "n1.data/agent/curves", "service/shop_web", now_ms())
-        return any(one.requests for one in points)
+        return any(point.requests for point in points)
 
     def end(self) -> None:
         """Stop the nodes in order, and then cut the power under the databases."""
@@ -261,12 +261,16 @@ async def facts_of(data: Path, repository: Path) -> dict[str, object]:
     await restored.journal.close()
     state, ended_ms = applied(restored), now_ms()
     subjects = ("node/n1", "node/n2", "service/shop_web", "service/shop_db")
-    curves = {one: read_points(data / "agent/curves", one, ended_ms) for one in subjects}
+    curves = {
+        subject: read_points(data / "agent/curves", subject, ended_ms) for subject in subjects
+    }
     return {
         "state": [state.index, digest_of(encode_view(state))],
         "saved_state": [earlier.index, digest_of(b"".join(view_slices(earlier)))],
         "ended_ms": ended_ms,
-        "curves": {key: [attrs.asdict(one) for one in points] for key, points in curves.items()},
+        "curves": {
+            key: [attrs.asdict(point) for point in points] for key, points in curves.items()
+        },
     }
 
 

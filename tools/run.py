@@ -235,7 +235,7 @@ def fuzz(arguments: Sequence[str]) -> int:
         if (base := shutil.which(FUZZ_PYTHON)) is None:
             return complain(f"atheris needs {FUZZ_PYTHON}", "install it, then run this again")
         subprocess.run([base, "-m", "venv", "--without-pip", FUZZ_VENV], check=True)
-    pip_install(*(f"--requirement={one}" for one in (PINS, DEV_PINS, FUZZ_PINS)), python=python)
+    pip_install(*(f"--requirement={pins}" for pins in (PINS, DEV_PINS, FUZZ_PINS)), python=python)
     return os.execv(python, [str(python), "-m", "tools.fuzz", *(arguments or ("-h",))])
 
 

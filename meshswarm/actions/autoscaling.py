@@ -61,7 +61,7 @@ def _changed(
     for name, least in (("min", 0), ("max", 1)):
         if not least <= fields.get(name, least) <= MAX_SCALED:
             raise Invalid(f"--{name} must be from {least} to {MAX_SCALED}, not {fields[name]}")
-    known = {one.metric: one for one in present.targets} if present else {}
+    known = {target.metric: target for target in present.targets} if present else {}
     for name, value in targets.items():
         known.pop(Metric(name), None)
         if value is not None:

@@ -110,8 +110,8 @@ async def add_client(
                 hint="patterns are not supported, so repeat --stack for each stack",
             )
     managers = [
-        ManagerRow(name=one.name, address=one.address, public_key=one.public_key)
-        for one in await client.managers()
+        ManagerRow(name=manager.name, address=manager.address, public_key=manager.public_key)
+        for manager in await client.managers()
     ]
     clients = present_clients(await client.read(Table.MEMBERS))
     present = clients.get(name)

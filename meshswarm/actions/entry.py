@@ -159,7 +159,7 @@ def _check(view: View, settings: EntrySettings) -> None:
         )
     if (labelled := labels_of(service_of(settings))) and (fault := site_of(labelled).fault):
         raise Invalid(fault, where="--label")
-    for spec in (one.spec for one in view.sorted_services()):
+    for spec in (service.spec for service in view.sorted_services()):
         if ports := shared_ports(spec, service_of(settings)):
             raise Conflict(
                 f"{spec.name} publishes port {ports[0]} already",
@@ -170,7 +170,7 @@ def _check(view: View, settings: EntrySettings) -> None:
 def _check_for_outage(view: View, settings: EntrySettings) -> None:
     """Raise `Invalid` if the settings would leave Traefik no node, or turn routes off."""
     wanted, nodes = settings.constraints, view.servers()
-    if wanted and not any(all(holds(one, node) for one in wanted) for node in nodes):
+    if wanted and not any(all(holds(constraint, node) for constraint in wanted) for node in nodes):
         raise Invalid(
             f"no node meets {' and '.join(map(str, wanted))}, so Traefik would run nowhere",
             hint="correct --constraint, or first: meshswarm node update NODE --label-add KEY=VALUE",
@@ -191,7 +191,9 @@ def _check_for_outage(view: View, settings: EntrySettings) -> None:
 
 def _faults(view: View, settings: EntrySettings) -> dict[str, tuple[str, ...]]:
     """Return the problems that each service would have with the labels of these settings."""
-    sources = sources_of(one for one in view.services.values() if one.spec.name != ENTRY)
+    sources = sources_of(
+        service for service in view.services.values() if service.spec.name != ENTRY
+    )
     if labelled := labels_of(service_of(settings)):
         sources.append(Source(id=ServiceId(ENTRY), name=ENTRY, stack=None, labelled=labelled))
     return {part.source.name: part.problems for part in route(sources)}
@@ -215,10 +217,10 @@ def _attachments(view: View, tell: Tell) -> Iterator[PutService]:
     Nobody has checked who wrote those labels. So labels that could get another stack's requests
     need a deploy, by a client that may do so.
     """
-    specs = {one.id: one.spec for one in view.services.values()}
+    specs = {service.id: service.spec for service in view.services.values()}
     for service in left_outside(view):
         spec = attached(service.spec)
-        others = (one for one in specs.values() if owner_of(one) != owner_of(spec))
+        others = (service for service in specs.values() if owner_of(service) != owner_of(spec))
         if why := next(trespasses(spec, others), ""):
             tell(warning(f"{spec.name} is not routed until you deploy it again: {why}"))
         else:
@@ -241,14 +243,22 @@ def check_address(view: View, former: EntrySettings, settings: EntrySettings) ->
     for node in view.sorted_nodes():
         wire = node.description.wire
         # A cloud's floating address is set up on each host, so there it may be on an interface.
-        more = () if command else (str(ip_interface(one).ip) for one in interfaces_of(node))
+        more = (
+            ()
+            if command
+            else (str(ip_interface(interface).ip) for interface in interfaces_of(node))
+        )
         if address in (wire.address, *node.description.addresses, *more):
             raise Invalid(f"{address} is an address of {node.name} itself", hint=_FREE)
         if wire.pool and ip_address(address) in ip_network(wire.pool):
             raise Invalid(f"{address} lies in the overlay's range {wire.pool}", hint=_FREE)
     if not nodes_for(view, settings):
         wired = (node for node in view.nodes.values() if node.description.wire.is_usable)
-        known = {str(ip_interface(one).network) for node in wired for one in interfaces_of(node)}
+        known = {
+            str(ip_interface(interface).network)
+            for node in wired
+            for interface in interfaces_of(node)
+        }
         raise Invalid(
             f"{address} is not a host's address in the network of any node of the overlay",
             details=[f"their networks: {first_few(sorted(known), MOST_NAMED)}"] if known else [],

@@ -112,7 +112,7 @@ async def find_file(client: Client, kind: FileKind, name: str) -> Config | Secre
     """Return the config or secret with this name. Raises `NotFound`."""
     row = await row_of(client, kind, name)
     if row is None:
-        known = [one.name for one in await client.files(kind)]
+        known = [file_row.name for file_row in await client.files(kind)]
         view = await client.read(Table.STACKS)
         if (full := in_project(view, name, known)) != name:
             return await find_file(client, kind, full)
@@ -145,7 +145,7 @@ async def update_file(
     if content is not None and OWNER_LABEL in labels:
         check_by_hand(await client.read(Table.STACKS, *git.TABLES), [command], tell)
     if content is not None:
-        specs = [one.spec for one in (await client.read(Table.SERVICES)).services.values()]
+        specs = [service.spec for service in (await client.read(Table.SERVICES)).services.values()]
         users = (x for x in specs if any(use.source == present.name for use in x.task.files))
         new = {(kind, present.name): content}
         await check_databases(
@@ -162,7 +162,7 @@ async def update_file(
 
 async def remove_files(client: Client, kind: FileKind, names: Sequence[str]) -> Effects:
     """Remove configs or secrets that no service uses."""
-    known = [one.name for one in await client.files(kind)]
+    known = [row.name for row in await client.files(kind)]
     view = await client.read(Table.STACKS)
     remove = RemoveConfig if kind is FileKind.CONFIG else RemoveSecret
     outcomes = [await client.propose(remove(name=in_project(view, name, known))) for name in names]

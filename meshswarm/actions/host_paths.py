@@ -81,9 +81,9 @@ async def locate(
     own = {spec.name for spec in specs}
     found = bindings(view, groups, own, looks)
     warn(tell, found.warnings)
-    for one in found.commands:
-        node, data = view.nodes[one.node_id].name, listed([*one.volumes, *one.paths], most=3)
-        tell(note(f"{one.service}.{one.slot} starts on {node}, which has {data}"))
+    for bind in found.commands:
+        node, data = view.nodes[bind.node_id].name, listed([*bind.volumes, *bind.paths], most=3)
+        tell(note(f"{bind.service}.{bind.slot} starts on {node}, which has {data}"))
     return Located(specs=tuple(specs), commands=tuple(found.commands))
 
 
@@ -100,13 +100,13 @@ async def bindings_from_compose(
     _check_data_on_absent_nodes(view, stack, silent, tell)
     if (old := old_project(view, stack, sights)) is None:
         return []
-    if old.is_running and any(one.written for one in old.sight.containers):
+    if old.is_running and any(container.written for container in old.sight.containers):
         raise Conflict(
             f"Docker Compose runs {stack.name} on {old.node.name}, and has its data",
             hint="`meshswarm up -d` in its folder moves it in; for a separate stack, choose "
             "another name",
         )
-    return [one for one in old.bindings() if one.has_unnamed]
+    return [bind for bind in old.bindings() if bind.has_unnamed]
 
 
 def _check_data_on_absent_nodes(
@@ -121,7 +121,9 @@ def _check_data_on_absent_nodes(
         if row is not None and members_of(view, row):
             continue
         places = holders(view, name) if row is None else [row.primary]
-        for node in (name_of(view, one) for one in places if _is_absent(view, one, silent)):
+        for node in (
+            name_of(view, node_id) for node_id in places if _is_absent(view, node_id, silent)
+        ):
             said = f"{name} is on {node}, whose node or engine does not answer"
             if row is not None and (row.may_have_other_writer or not row.is_lost):
                 doubt = "Docker Compose may be using the data there"
@@ -175,7 +177,7 @@ async def _volume_looks(
     if silent and new:
         nodes, volumes = listed(silent, most=5), listed(new, most=3)
         tell(warning(f"{nodes} could not be asked for {volumes}; any data there is not used"))
-    new_stacks = {one.stack for one in specs if one.stack and not names_in(view, one.stack)}
+    new_stacks = {spec.stack for spec in specs if spec.stack and not names_in(view, spec.stack)}
     for node_id, sight in sights.items():
         for volume in (x for x in changing if x in new or held_on(view, node_id, x)):
             users = sight.users.get(volume, {})
@@ -237,7 +239,7 @@ def _with_special_files(view: View, spec: ServiceSpec, looks: Looks) -> ServiceS
     special = [
         path
         for path in new_paths(view, spec)
-        if "," not in path and any(one[path].content is Content.SPECIAL for one in looks.values())
+        if "," not in path and any(look[path].content is Content.SPECIAL for look in looks.values())
     ]
     if not special:
         return spec

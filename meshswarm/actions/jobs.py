@@ -46,7 +46,7 @@ async def cancel(
     """Stop the named runs, and all runs of the named jobs."""
     view = await client.read(*TABLES, *git.TABLES)
     runs = [run for target in targets for run in _under_way(view, target)]
-    await _stop(client, view, [CancelRun(service_id=one.service_id) for one in runs], tell)
+    await _stop(client, view, [CancelRun(service_id=run.service_id) for run in runs], tell)
     await _await_end(client, view, runs, wait_s, tell)
 
 
@@ -63,7 +63,7 @@ async def remove(
 
 async def _stop(client: Client, view: View, commands: Sequence[Command], tell: Tell) -> None:
     check_by_hand(view, commands, tell)
-    done = [one for command in commands for one in (await client.propose(command)).effects]
+    done = [effect for command in commands for effect in (await client.propose(command)).effects]
     tell(Accepted(tuple(done)))
 
 
@@ -87,7 +87,7 @@ def _under_way(view: View, target: str) -> list[Run]:
             raise Conflict(f"run {target} has ended already; its state is {run.phase.value}")
         return [run]
     job = find_job(view, target, to_act=True)
-    found = [one for one in view.runs_of(job.id) if not one.phase.is_over]
+    found = [run for run in view.runs_of(job.id) if not run.phase.is_over]
     if not found:
         name = job.spec.name
         raise Conflict(f"no run of job {name} is in progress", hint=f"meshswarm job history {name}")
@@ -97,10 +97,10 @@ def _under_way(view: View, target: str) -> list[Run]:
 def run_of(view: View, job: Job, number: int | None) -> Run:
     """Return the run with that number, or the last run."""
     runs = view.runs_of(job.id)
-    found = [one for one in runs if number is None or one.number == number]
+    found = [run for run in runs if number is None or run.number == number]
     if not found:
         which = "no run" if number is None else f"no run {number}"
-        kept = ", ".join(str(one.number) for one in runs)
+        kept = ", ".join(str(run.number) for run in runs)
         raise NotFound(
             f"job {job.spec.name} has {which}",
             hint=f"the kept runs are {kept}" if kept else f"meshswarm job run {job.spec.name}",

@@ -50,7 +50,7 @@ def question_of(
         )
     return Question(
         commands=tuple(commands),
-        killed=tuple(dict.fromkeys(view.find_node(one).id for one in kill)),
+        killed=tuple(dict.fromkeys(view.find_node(name).id for name in kill)),
         managers=_managers(view, answers),
         policy=_policy(answers),
     )
@@ -66,7 +66,7 @@ async def state_and_managers(client: Client) -> tuple[View, list[Answer]]:
 
 async def lags_of(client: Client, view: View) -> Lags:
     """Return the present lag of each standby copy whose node answers."""
-    return {key: one.lag_ms for key, one in (await copy_statuses(client, view)).items()}
+    return {key: status.lag_ms for key, status in (await copy_statuses(client, view)).items()}
 
 
 def _managers(view: View, answers: Sequence[Answer]) -> Managers:

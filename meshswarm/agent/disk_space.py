@@ -97,7 +97,7 @@ def _sync_disk(folder: Path) -> None:
 
 def _size_of_pool(folder: Path) -> int:
     """Return the bytes that a pool takes on the disk of its folder."""
-    files = sum(512 * one.stat().st_blocks for one in folder.glob("pool.img"))
+    files = sum(512 * path.stat().st_blocks for path in folder.glob("pool.img"))
     return files if os.path.ismount(folder / "pool") else size_of(folder)
 
 
@@ -176,7 +176,7 @@ class DiskSpace:
             return (disk := self._measure(path)) is not None and disk.device == device
 
         found, root, images = {}, self.engine_root, self.image_root or self.engine_root
-        paths = [one for one in (root, images, self._data_dir) if one and is_on_it(one)]
+        paths = [folder for folder in (root, images, self._data_dir) if folder and is_on_it(folder)]
         if root in paths or images in paths:
             places = {kinds.IMAGES: images, kinds.BUILD_CACHE: images}
             found = {kind: n for kind, n in of_engine().items() if places.get(kind, root) in paths}
@@ -199,9 +199,9 @@ class DiskSpace:
         """Measure the disks, and return why one takes no writes, as a clause; "" if all do."""
         *of_engine, data = await self._look()
         # A sandbox may show the engine's folders to the node as read-only.
-        disks = [data, *(evolve(one, is_read_only=False) for one in of_engine if one)]
-        faulty = (one for one in disks if one and one.fault)
-        return next((f"its disk at {one.path} {one.fault}" for one in faulty), "")
+        disks = [data, *(evolve(disk, is_read_only=False) for disk in of_engine if disk)]
+        faulty = (disk for disk in disks if disk and disk.fault)
+        return next((f"its disk at {disk.path} {disk.fault}" for disk in faulty), "")
 
     async def _look(self) -> list[Disk | None]:
         paths = (self.engine_root, self.image_root, self._data_dir)

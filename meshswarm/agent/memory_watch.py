@@ -66,14 +66,14 @@ class MemoryWatch:
         A step can print such lines too, so the containers of tasks never count.
         """
         if named := [found[1] for found in map(_CLASSIC_STEP.search, lines) if found]:
-            held = (one.held.runtime_id for one in self._records().values() if one.held)
-            tasks = {one[:12] for one in held if one}
-            self._steps.extend(one for one in named if one not in tasks)
+            held = (record.held.runtime_id for record in self._records().values() if record.held)
+            tasks = {key[:12] for key in held if key}
+            self._steps.extend(name for name in named if name not in tasks)
 
     def is_step(self, group: str) -> bool:
         """Return whether the cgroup with this path is that of a build step."""
         ids = _CONTAINER.findall(group)
-        return bool(_BUILDKIT.search(group)) or any(one in self._steps for one in ids)
+        return bool(_BUILDKIT.search(group)) or any(step_id in self._steps for step_id in ids)
 
     async def described(self, facts: NodeDescription) -> NodeDescription:
         """Return the description with the host's recent lack of memory."""
@@ -149,7 +149,9 @@ class MemoryWatch:
             with suppress(OSError):  # the process has ended
                 groups = (oom_killer.PROC / name / "cgroup").read_text(errors="replace")
                 scores = [
-                    containers[one] for one in _CONTAINER.findall(groups) if one in containers
+                    containers[container_id]
+                    for container_id in _CONTAINER.findall(groups)
+                    if container_id in containers
                 ]
                 if scores or _BUILDKIT.search(groups):
                     oom_killer.expose(int(name), max(scores, default=EXPENDABLE))

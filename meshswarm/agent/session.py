@@ -137,7 +137,7 @@ class Session:
 
     async def reach(self, node_id: NodeId) -> NodeLink:
         """Return the way to another node's agent. Raises `Unavailable`."""
-        return await reach([self._endpoint.link(one) for one in self._managers], node_id)
+        return await reach([self._endpoint.link(manager) for manager in self._managers], node_id)
 
     async def _follow_rosters(self, link: Link) -> None:
         """Learn from this manager of new managers, and of a new role of this node."""
@@ -152,12 +152,12 @@ class Session:
         self._roster = roster
         managers = [
             Peer(
-                name=one.name,
+                name=manager.name,
                 role=PeerRole.MANAGER,
-                public_key=one.public_key,
-                address=one.address,
+                public_key=manager.public_key,
+                address=manager.address,
             )
-            for one in roster.managers
+            for manager in roster.managers
         ]
         if managers:
             self._managers = manager_choice.in_order(managers, self._identity.node_id)
@@ -227,7 +227,7 @@ class Session:
         """Propose to another manager than the one that serves this node. A node that has just
         stopped being a manager needs this: it serves itself, but hears no leader any more, or the
         leader takes no commands from it."""
-        others = [one for one in self._managers if one.id != self._identity.node_id]
+        others = [peer for peer in self._managers if peer.id != self._identity.node_id]
         failure: MeshswarmError = Unavailable("no other manager is known")
         for manager in others:
             try:
@@ -324,9 +324,9 @@ class Session:
     def _first_roster(self) -> Roster:
         """Return what this node knew when it started."""
         managers = [
-            KnownManager(name=one.name, public_key=one.public_key, address=one.address)
-            for one in self._managers
-            if one.address is not None
+            KnownManager(name=manager.name, public_key=manager.public_key, address=manager.address)
+            for manager in self._managers
+            if manager.address is not None
         ]
         return Roster(role=self._identity.role, managers=tuple(managers))
 

@@ -82,7 +82,7 @@ def _may_carry(record: TaskRecord) -> bool:
     given = (
         x.target for x in record.assignment.spec.mounts if has_given_name(task.service_name, x)
     )
-    return any(given_name(task.service_name, one, task.slot) not in kept for one in given)
+    return any(given_name(task.service_name, name, task.slot) not in kept for name in given)
 
 
 def wait_for_volumes(record: TaskRecord, why: str) -> Step:

@@ -48,8 +48,8 @@ class SymptomReporter:
             symptoms, me = evolve(self.of_links(), conditions=conditions), self._me
             if symptoms == self._reported:
                 return
-            for one in conditions if self._reported is not None else ():
-                log.warning("this node cannot serve its tasks: %s", one.message)
+            for condition in conditions if self._reported is not None else ():
+                log.warning("this node cannot serve its tasks: %s", condition.message)
             self.on_change()
             self._reported = None
             await self._propose(

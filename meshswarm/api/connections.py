@@ -32,7 +32,7 @@ log = logging.getLogger("meshswarm.api")
 
 # Anybody who reaches the port could fill the log with this warning.
 logging.getLogger("uvicorn.error").addFilter(
-    lambda one: one.msg != "Invalid HTTP request received."
+    lambda record: record.msg != "Invalid HTTP request received."
 )
 
 IDLE_S = 75
@@ -241,7 +241,7 @@ class Connections:
         callers: list[socket.socket] = []
         while True:
             caller, _ = await sockets.accepted(listener)
-            callers = [one for one in callers if one.fileno() >= 0]
+            callers = [caller for caller in callers if caller.fileno() >= 0]
             if len(callers) < tcp_port.MAX_CONNECTIONS:
                 callers.append(caller)
                 await self._speak(caller, Way.SOCKET)

@@ -140,7 +140,7 @@ class Credentials:
             for login in ended:
                 for end in self._open.pop(login, ()):
                     end()
-            ended = {one for one in self._open if not self._holds(one)}
+            ended = {login for login in self._open if not self._holds(login)}
 
     def _holds(self, login: Login) -> bool:
         view, now_ms = self._backend.view, self._backend.manager.proposals.log_time_ms()

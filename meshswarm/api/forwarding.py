@@ -85,7 +85,7 @@ class Forwarder:
     async def _opened(self, name: str, stack: AsyncExitStack) -> tuple[Link, AsyncIterator[Chunk]]:
         """Open a tunnel, to the manager of the last one if it still answers."""
         # A lost manager would use up most of the time for which a page waits for its stream.
-        tries = Attempts(sorted(self._links, key=lambda one: not one.is_up), PATIENCE)
+        tries = Attempts(sorted(self._links, key=lambda link: not link.is_up), PATIENCE)
         while (link := await tries.next()) is not None:
             try:
                 async with AsyncExitStack() as attempt, asyncio.timeout(TRY_S):
@@ -99,7 +99,7 @@ class Forwarder:
             except NotFound:
                 tries.note(link, Unavailable("it runs a release without a dashboard"))
             else:
-                self._links.sort(key=lambda one: one is not link)
+                self._links.sort(key=lambda other: other is not link)
                 return link, chunks
         raise tries.error(repeatable=True)
 
@@ -116,7 +116,7 @@ class Forwarder:
         except NotFound:
             return  # the server reads no more, and its last answer is still on the way
         except MeshswarmError:
-            self._links.sort(key=lambda one: one is link)
+            self._links.sort(key=lambda other: other is link)
         except OSError:
             pass  # the browser is gone
         down.cancel()

@@ -87,7 +87,7 @@ class GitHooks:
             if is_current:
                 raise
             raise unverified("secret") from None
-        if any(request.headers.get(one, "push") not in _PUSHES for one in _EVENTS):
+        if any(request.headers.get(event, "push") not in _PUSHES for event in _EVENTS):
             return _answer(200, "the secret is right; only pushes cause a poll")
         view = await self._backend.read()
         source = find_source(view, name)
@@ -123,10 +123,12 @@ async def _verified(request: Request, secret: bytes) -> bytes:
         value = payload.removeprefix(b"payload=")
         payload = binascii.a2b_qp(value.translate(bytes.maketrans(b"%+", b"= ")))
         digests.append(hmac.new(secret, payload, "sha256").hexdigest())
-    given = [request.headers.get(one, "").removeprefix("sha256=") for one in _SIGNATURES]
-    pairs = [(one, digest.encode()) for one in given for digest in digests]
+    given = [
+        request.headers.get(signature, "").removeprefix("sha256=") for signature in _SIGNATURES
+    ]
+    pairs = [(name, digest.encode()) for name in given for digest in digests]
     pairs.append((request.headers.get("x-gitlab-token", ""), secret))
-    if not any(hmac.compare_digest(one.encode(), right) for one, right in pairs):
+    if not any(hmac.compare_digest(subnet.encode(), right) for subnet, right in pairs):
         raise Denied(
             "no git source has this name and this secret",
             hint="`meshswarm git keys SOURCE` shows the path and the secret of its webhook",

@@ -75,7 +75,7 @@ class TcpPort:
                 caller.close()
 
     async def _handed_over(self, caller: socket.socket, host: str) -> bool:
-        self._open = [one for one in self._open if one[0].fileno() >= 0]
+        self._open = [connection for connection in self._open if connection[0].fileno() >= 0]
         if len(self._open) >= MAX_CONNECTIONS:
             await refuse(caller, 503, f"this port has {MAX_CONNECTIONS} connections, its limit")
             return False

@@ -71,7 +71,8 @@ class Tls:
 def names_of(settings: Settings) -> list[str]:
     """Return the names and addresses under which callers may know this manager."""
     hosts = (
-        one.rpartition(":")[0].strip("[]") for one in (settings.me.address, settings.http.listen)
+        address.rpartition(":")[0].strip("[]")
+        for address in (settings.me.address, settings.http.listen)
     )
     names = (*settings.http.names, *hosts, settings.me.name, socket.gethostname(), "localhost")
     return [name for name in names if name.isascii() and name not in ("", "0.0.0.0", "::")]

@@ -22,7 +22,7 @@ class KnownTables:
         """Return the request for these tables, limited to tables that the managers know. Without
         `tables`, request all."""
         wanted = tuple(tables) or tuple(Table)
-        left = [one.value for one in wanted if one not in self._unknown]
+        left = [table.value for table in wanted if table not in self._unknown]
         return {"tables": left, **MARKS}
 
     def forgo_new(self, error: Invalid) -> None:

@@ -59,16 +59,20 @@ def all_verdicts(options: Caller) -> Iterator[tuple[str, object]]:
     async def judge(client: Client) -> list[Verdict]:
         return await verdicts_of(client, await client.read(), budget_s=OTHERS_S)
 
-    return (("verdict", codec.unstructure(one)) for one in options.ask(judge))
+    return (("verdict", codec.unstructure(verdict)) for verdict in options.ask(judge))
 
 
 def outcome(found: Forecast, rows: Collection[SlotRow]) -> dict[str, object]:
     """Return these rows of the forecast, and which of their services suffer."""
     touched = {row.service for row in rows}
-    services = [one for one in found.services if one.name in touched]
+    services = [forecast for forecast in found.services if forecast.name in touched]
     unserved = {row.service for row in rows if any(kind == NOBODY for _, kind in row.spans)}
-    out = {one.name for one in services if one.is_out}
-    away = [one for one in services if one.name in unserved - out and one.longest_outage_ms]
+    out = {forecast.name for forecast in services if forecast.is_out}
+    away = [
+        forecast
+        for forecast in services
+        if forecast.name in unserved - out and forecast.longest_outage_ms
+    ]
     short = {row.service for row in rows if row.reason} - out
 
     def badness(row: SlotRow) -> tuple[bool, bool, bool]:
@@ -77,9 +81,11 @@ def outcome(found: Forecast, rows: Collection[SlotRow]) -> dict[str, object]:
     return {
         "has_quorum": found.has_quorum,
         "out": sorted(out),
-        "away": {one.name: one.longest_outage_ms for one in away},
+        "away": {forecast.name: forecast.longest_outage_ms for forecast in away},
         "short": sorted(short),
-        "standby": [(one.name, text) for one in found.services for text in one.standby][:MAX_ROWS],
+        "standby": [
+            (forecast.name, text) for forecast in found.services for text in forecast.standby
+        ][:MAX_ROWS],
         "rows": plain(sorted(rows, key=badness)[:MAX_ROWS]),
         "more_rows": max(0, len(rows) - MAX_ROWS),
         "untouched": len(found.services) - len(services),

@@ -29,5 +29,5 @@ async def search(client: Client, order: Mapping[str, Any], tell: Tell) -> dict[s
     await read_logs(client, request, keep, tell)
     return {
         "total": total,
-        "lines": [(one.at_ms, one.label, one.text[: order["chars"]]) for one in last],
+        "lines": [(line.at_ms, line.label, line.text[: order["chars"]]) for line in last],
     }

@@ -36,7 +36,7 @@ def plan(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]
     made, foreseen, states = found.changes, found.forecast, found.dry_run
     kept = [name for name, effect in states.effects if effect == "unchanged"]
     services = [*made.services, *(PlannedService(name=name, action="keep") for name in kept)]
-    changed = {one.name for one in made.services}
+    changed = {service.name for service in made.services}
     rows = [row for row in slot_rows(foreseen) if row.service in changed] if foreseen else []
     specs = (*loaded.spec.jobs, *(job.spec for job in states.before.jobs.values()))
     jobs = {job.name for job in specs} - {service.name for service in loaded.spec.services}
@@ -44,7 +44,9 @@ def plan(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]
         "plan",
         {
             "stack": made.stack,
-            "services": [_row(one, states.before, one.name in jobs) for one in services],
+            "services": [
+                _row(service, states.before, service.name in jobs) for service in services
+            ],
             "forecast": outcome(foreseen, rows) | {"untouched": 0} if foreseen else None,
         },
     )
@@ -57,8 +59,10 @@ def deploy(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object
     lines = Lines(most=LINES_MAX)
 
     def tell(event: Event) -> None:
-        for one in map(info, lines.after(event.slots)) if isinstance(event, Progress) else [event]:
-            options.on_notice(one)
+        for notice in (
+            map(info, lines.after(event.slots)) if isinstance(event, Progress) else [event]
+        ):
+            options.on_notice(notice)
 
     options.ask(partial(deploy_stack, loaded=loaded, choices=choices, tell=tell))
 
@@ -85,6 +89,8 @@ def _row(planned: PlannedService, before: View, is_job: bool) -> dict[str, objec
         "action": planned.action,
         "is_job": is_job,
         "what": "; ".join(["a job", *what] if is_job else what),
-        "nodes": sorted({*placed, *filter(None, (node_name(before, one.node_id) for one in live))}),
+        "nodes": sorted(
+            {*placed, *filter(None, (node_name(before, task.node_id) for task in live))}
+        ),
         "waits": [[task.slot, task.message] for task in planned.tasks if not task.node][:1],
     }

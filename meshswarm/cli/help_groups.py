@@ -28,7 +28,7 @@ OTHER = "Other"
 
 def write_groups(commands: Mapping[str, Any], formatter: Any, *, is_whole: bool = False) -> None:
     """Write the summaries of the first screen, or of all commands, in one column."""
-    left = {name: one for name, one in commands.items() if name not in OTHER_NAMES}
+    left = {name: command for name, command in commands.items() if name not in OTHER_NAMES}
     width = max(map(len, left))
     for heading, names in (GROUPS | ({OTHER: " ".join(sorted(left))} if is_whole else {})).items():
         found = [(name, left.pop(name)) for name in names.split() if name in left]

@@ -156,7 +156,9 @@ def _load(name: str, place: str) -> Command:
         command.hidden |= f"{name} {key}" in OTHER_NAMES
         return command
 
-    places = {key: str(one.help) if type(one) is _Deferred else "" for key, one in made.items()}
+    places = {
+        key: str(child.help) if type(child) is _Deferred else "" for key, child in made.items()
+    }
     group.commands = cast("MutableMapping[str, Any]", Commands(places, make))
     return group
 
@@ -213,7 +215,7 @@ def _parameter(described: Mapping[str, Any]) -> Argument | Option:
 
 def add_context_option(command: Any) -> None:
     """Give the option to this command, and to all commands below it."""
-    if not any("--context" in one.opts for one in command.params):
+    if not any("--context" in param.opts for param in command.params):
         option = Option(
             param_decls=["late_context", "--context"],
             type_descriptor=_any_text(),
@@ -227,8 +229,8 @@ def add_context_option(command: Any) -> None:
     if isinstance(below, Commands):
         below.prepare(add_context_option)
     else:
-        for one in below.values():
-            add_context_option(one)
+        for child in below.values():
+            add_context_option(child)
 
 
 def _choose(ctx: typer.Context, _: object, named: str | None) -> None:

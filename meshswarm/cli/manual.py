@@ -164,7 +164,7 @@ def help_(
     if not (found := search(name, pages)[:FOUND_MAX]):
         raise _no_such_topic(topic, pages, is_command=is_command)
     for page, line in found:
-        print(f"meshswarm help {page:{max(len(one) for one, _ in found)}}  {line}")
+        print(f"meshswarm help {page:{max(len(title) for title, _ in found)}}  {line}")
     if is_command:
         print(f"meshswarm {name} --help")
 

@@ -97,14 +97,14 @@ class AgreedClock:
         steady_ms = self.host.steady_ms()
         own = self._readings[self._me] = self.host.wall_ms() - steady_ms
         voters = self._voters()
-        heard = [self._readings[one] for one in voters if one in self._readings]
+        heard = [self._readings[node_id] for node_id in voters if node_id in self._readings]
         offsets = [offset for offset in heard if offset is not None]
         if 2 * len(heard) <= len(voters) or not offsets:
             return
         if not self._witnesses and median_low(offsets) < self._log_ms() - steady_ms - TOLERANCE_MS:
             self._offset_ms = max(offsets)  # a clock that is behind the log does not decide a tie
         self._follow(_nearest(self._offset_ms, own, offsets), steady_ms)
-        witnesses = sum(_agree(one, self._offset_ms or 0) for one in offsets)
+        witnesses = sum(_agree(offset, self._offset_ms or 0) for offset in offsets)
         if 2 * witnesses <= len(offsets):
             self._agreed_since_ms = None
             return

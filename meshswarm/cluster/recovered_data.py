@@ -39,5 +39,5 @@ def snapshot_view(journal: Journal, recovered: Recovered) -> View:
 
 def last_written_ms(directory: Path) -> int:
     """Return when a file of the journal was last written, by the host's clock; 0 if it has none."""
-    files = (one for one in directory.rglob("*") if one.is_file())
-    return max((one.stat().st_mtime_ns for one in files), default=0) // 1_000_000
+    files = (path for path in directory.rglob("*") if path.is_file())
+    return max((file.stat().st_mtime_ns for file in files), default=0) // 1_000_000

@@ -147,13 +147,13 @@ class Report:
     @property
     def faults(self) -> list[tuple[str, Fault]]:
         """Return the errors with the names of their files."""
-        return [(file, one) for file, found in self._faults.items() for one in sorted(found)]
+        return [(file, fault) for file, found in self._faults.items() for fault in sorted(found)]
 
     @property
     def lines(self) -> list[int]:
         """Return the numbers of the lines with an error or a warning, in ascending order."""
         groups = (*self._faults.values(), *self._warnings.values())
-        return sorted({one.line for group in groups for one in group})
+        return sorted({fault.line for group in groups for fault in group})
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -170,7 +170,9 @@ class Report:
     def raise_faults(self) -> None:
         """Raise `Invalid` if there are errors: a line for each kind, likely causes first."""
         # Services that share an anchor have one error together: it is written once.
-        total = sum(len({(one.line, one.message) for one in f}) for f in self._faults.values())
+        total = sum(
+            len({(fault.line, fault.message) for fault in f}) for f in self._faults.values()
+        )
         if not total:
             return
         lines = [line for file in self._faults for line in self._oddities(file)]
@@ -178,7 +180,9 @@ class Report:
             line
             for is_cause in (True, False)
             for file, faults in self._faults.items()
-            for line in told_together(file, (one for one in faults if one.is_cause is is_cause))
+            for line in told_together(
+                file, (fault for fault in faults if fault.is_cause is is_cause)
+            )
         ]
         count = f"{total} errors" if total > 1 else "an error"
         more = [f"and {len(lines) - MAX_TOLD} more"] if len(lines) > MAX_TOLD else []

@@ -147,8 +147,8 @@ def resolved(
     variables = variables_of(project, read, report, decrypt)
     assembler = Assembler(report, read, project.directory)
     files = tuple(
-        assembler.parsed(one.data, one.path, Origin(one.shown) if number else MAIN)
-        for number, one in enumerate(project.files)
+        assembler.parsed(file.data, file.path, Origin(file.shown) if number else MAIN)
+        for number, file in enumerate(project.files)
     )
     name = stack_name.stack_name(project, files, variables, report)
     values = {**variables.values, "COMPOSE_PROJECT_NAME": name}
@@ -157,7 +157,7 @@ def resolved(
     if all(file.roots for file in files):
         root = assembler.assembled(files, variables)
     chosen = project.profiles or tuple(
-        one.strip() for one in values.get("COMPOSE_PROFILES", "").split(",")
+        part.strip() for part in values.get("COMPOSE_PROFILES", "").split(",")
     )
     left_out: tuple[yaml_source.Entry, ...] = ()
     if root is not None:
@@ -248,7 +248,7 @@ def _made(cursor: Cursor, project: Project, read: Read, look: Look | None) -> Lo
         packer = FilePacker(name, project.directory, read, withheld.look if withheld else look)
         spec = with_files(spec, root, packer)
         taken, writable, folders = packer.taken, tuple(packer.writable), tuple(packer.folders)
-        files += tuple(content for one in taken for content in one.contents)
+        files += tuple(content for other in taken for content in other.contents)
     own = root.get("x-meshswarm")
     if rehearses := own is not None and own.get("rehearse", False):
         spec = with_services(spec, with_rehearsed_updates)
@@ -302,11 +302,15 @@ def with_cron_jobs(stack: StackSpec, root: Section) -> StackSpec:
 def _without_waits(spec: ServiceSpec, scheduled: set[str], section: Section) -> ServiceSpec:
     """Return the service without its dependencies on scheduled ones, which Swarm ignores too."""
     owners = (spec.task.network_service, spec.task.pid_service, spec.task.ipc_service)
-    for other in sorted(scheduled.intersection(one.service for one in spec.depends_on)):
+    for other in sorted(
+        scheduled.intersection(dependency.service for dependency in spec.depends_on)
+    ):
         which = f"{other}, which its labels run on a schedule"
         if other in owners:
             section.cursor.cannot_run(f"cannot share a namespace with {which}")
         else:
             section.cursor.warn(f"does not wait for {which}")
-    waits = tuple(one for one in spec.depends_on if one.service not in scheduled)
+    waits = tuple(
+        dependency for dependency in spec.depends_on if dependency.service not in scheduled
+    )
     return evolve(spec, depends_on=waits)

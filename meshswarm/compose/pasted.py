@@ -43,11 +43,15 @@ def load_pasted(text: bytes, variables: bytes, name: str | None) -> Loaded:
     try:
         loaded = load_project(project, read, look)
     except Invalid as error:
-        raise Invalid(error.message, details=[_reworded(one) for one in error.details]) from error
+        raise Invalid(
+            error.message, details=[_reworded(detail) for detail in error.details]
+        ) from error
     faults = [f"{line}; give it a value under Variables" for line in loaded.unset]
     if loaded.builds or loaded.writable:
         root, _ = resolved(project, read, Report(FILE))
-        mounting = {one.service.removeprefix(f"{loaded.spec.name}_") for one in loaded.writable}
+        mounting = {
+            writable.service.removeprefix(f"{loaded.spec.name}_") for writable in loaded.writable
+        }
         faults += _needs_of_folder(root, mounting)
     if not faults and (loaded.writable or _FOLDER in repr(loaded.spec)):
         faults.append(f"{FILE}: has a relative path, but {_NO_FILES}")
@@ -65,12 +69,12 @@ def _reworded(detail: str) -> str:
 def _needs_of_folder(root: yaml_source.Mapping | None, mounting: Container[str]) -> Iterator[str]:
     """Yield an error for each `build`, and for the `volumes` of the services in `mounting`."""
     for group in _entries(root):
-        for one in _entries(group.value) if group.key in ("services", "jobs") else ():
-            for entry in _entries(one.value):
-                place = f"{FILE}:{entry.line}: {group.key}.{one.key}.{entry.key}"
+        for other in _entries(group.value) if group.key in ("services", "jobs") else ():
+            for entry in _entries(other.value):
+                place = f"{FILE}:{entry.line}: {group.key}.{other.key}.{entry.key}"
                 if entry.key == "build":
                     yield f"{place}: {_NO_FILES}"
-                elif entry.key == "volumes" and one.key in mounting:
+                elif entry.key == "volumes" and other.key in mounting:
                     yield f"{place}: has a relative path, but {_NO_FILES}"
 
 

@@ -197,7 +197,7 @@ def _sources(path: str, here: str, read: Read) -> list[SourceFile]:
             raise NotFound(
                 f"there is no Compose file in {shown}", hint=f"it is called {' or '.join(NAMES)}"
             ) from None
-        return [file for one in inner for file in _sources(one, here, read)]
+        return [file for name in inner for file in _sources(name, here, read)]
     except OSError as error:
         raise Invalid(f"cannot read {shown}: {error.strerror or error}") from error
     if data is None:

@@ -25,7 +25,8 @@ def name_of(project: Project, read: Read) -> str:
     report = Report(project.files[0].shown)
     assembler = Assembler(report, read, project.directory)
     files = tuple(
-        assembler.parsed(one.data, one.path, yaml_source.Origin(one.shown)) for one in project.files
+        assembler.parsed(file.data, file.path, yaml_source.Origin(file.shown))
+        for file in project.files
     )
     name = stack_name(project, files, variables_of(project, read, report), report)
     report.raise_faults()
@@ -66,4 +67,4 @@ def stack_name(
 def _names_in(file: ComposeFile) -> list[yaml_source.Entry]:
     mappings = [root for root in file.roots if isinstance(root, yaml_source.Mapping)]
     names = [entry for root in mappings for entry in root.entries if entry.key == "name"]
-    return [one for one in names if getattr(one.value, "value", "") is not None]
+    return [entry for entry in names if getattr(entry.value, "value", "") is not None]

@@ -70,7 +70,7 @@ async def _present(
     cluster_id: ClusterId, clients: _Clients, managers: Sequence[Peer], route: Route
 ) -> list[Peer]:
     def routed(peers: Iterable[Peer]) -> list[Peer]:
-        return [evolve(one, address=one.address and route(one.address)) for one in peers]
+        return [evolve(peer, address=peer.address and route(peer.address)) for peer in peers]
 
     file = state_home() / "managers" / cluster_id
     known = _load(file)
@@ -78,7 +78,7 @@ async def _present(
         first = managers if known is None else merged(managers, known)
         asked = await _ask(clients, routed(first))
         # In its first moment, a restored manager still names the managers of its backup.
-        if asked is None and (others := [one for one in managers if one not in first]):
+        if asked is None and (others := [manager for manager in managers if manager not in first]):
             asked = await _ask(clients, routed(others))
         if asked is not None:
             _save(file, asked)

@@ -66,7 +66,9 @@ def for_successors(state: PassState, service_ids: list[ServiceId]) -> list[Servi
     But those that depend on a replaced task do not, since they may fill the pass.
     """
     view = state.view
-    dependents = dependents_of(view, {view.tasks[one].service_name for one in state.replaced})
+    dependents = dependents_of(
+        view, {view.tasks[task_id].service_name for task_id in state.replaced}
+    )
     early = _services_of(state, state.replaced) | (services_promised(view) - dependents)
     return sorted(service_ids, key=lambda service_id: service_id not in early)
 

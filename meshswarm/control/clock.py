@@ -22,7 +22,7 @@ def correction(
     ahead_ms = log_ms - agreed_ms
     if ahead_ms <= AHEAD_MS:
         return None
-    times = sorted({*(one for one in event_times(view) if one < log_ms), log_ms})
+    times = sorted({*(time for time in event_times(view) if time < log_ms), log_ms})
     jumps = [after for before, after in pairwise(times) if after - before >= ahead_ms]
     if not jumps and not has_second_witness:
         return None

@@ -81,7 +81,7 @@ def _wanted(view: View, pool: str, name: str, users: Users) -> Network | None:
 def _has_local_tasks(view: View, name: str, users: Users) -> bool:
     """Return whether tasks already run in networks of their hosts with this name. New tasks in a
     network across hosts would not reach them."""
-    ids = (one for service, _ in users for one in view.tasks_by_service.get(service.id, ()))
+    ids = (task_id for service, _ in users for task_id in view.tasks_by_service.get(service.id, ()))
     return any(
         task.is_live
         and task.node_id is not None
@@ -94,7 +94,7 @@ def _new(view: View, pool: str, name: str) -> Network | None:
     """Return a network with a free subnet; None if there is none, or no node could join it."""
     taken = {row.number for row in view.networks.values()}
     numbers = addresses.going_round(addresses.network_numbers(pool), name)
-    number = next((one for one in numbers if one not in taken), None)
+    number = next((number for number in numbers if number not in taken), None)
     mtus = [node.description.wire.mtu for node in view.nodes.values() if node.is_wired]
     if number is None or not mtus:
         return None

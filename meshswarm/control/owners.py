@@ -35,4 +35,7 @@ def _changed_specs(view: View, changed: frozenset[Key] | None) -> list[ServiceSp
         return specs_in(view)
     services = (view.services.get(ServiceId(key)) for t, key in changed if t is Table.SERVICES)
     jobs = (view.jobs.get(JobId(key)) for table, key in changed if table is Table.JOBS)
-    return [*(one.spec for one in services if one), *(one.spec.service for one in jobs if one)]
+    return [
+        *(service.spec for service in services if service),
+        *(job.spec.service for job in jobs if job),
+    ]

@@ -283,14 +283,14 @@ class PassState:
     def unhealthy_nodes(self) -> frozenset[NodeId]:
         """Return the nodes that get only tasks that fit nowhere else. A pass judges them first."""
         return frozenset(
-            one.id for one in self.view.nodes.values() if one.conditions and one.is_unhealthy
+            node.id for node in self.view.nodes.values() if node.conditions and node.is_unhealthy
         )
 
     def unhealthy_for(self, spec: TaskSpec) -> frozenset[NodeId]:
         """Return those of `unhealthy_nodes` whose conditions harm a task with this spec."""
         nodes = self.view.nodes
         return frozenset(
-            one for one in self.unhealthy_nodes if nodes[one].is_unhealthy_for(spec.runtime)
+            node for node in self.unhealthy_nodes if nodes[node].is_unhealthy_for(spec.runtime)
         )
 
     def wake(self, at_ms: int) -> None:
@@ -337,8 +337,8 @@ class PassState:
         """
         before, touched = self.before, self._transaction.touched
         if self._sorted_in != len(touched):
-            for one, task_ids in by_node(before, self.view, touched[self._sorted_in :]).items():
-                self._changed_on.setdefault(one, set()).update(task_ids)
+            for other, task_ids in by_node(before, self.view, touched[self._sorted_in :]).items():
+                self._changed_on.setdefault(other, set()).update(task_ids)
             self._sorted_in = len(touched)
         load = self._kept.loads.of(self.before, node_id)
         if node_id not in self._changed_on:

@@ -89,7 +89,7 @@ def _settle(state: PassState, revision: StackRevision) -> None:
     name, version = revision.spec.name, revision.version
     proven = _proven(state.view, revision)
     verdicts = [_of_service(state, revision, spec, proven) for spec in revision.spec.services]
-    verdict = min(verdicts, key=lambda one: _WORST_FIRST.index(one.outcome), default=_DONE)
+    verdict = min(verdicts, key=lambda verdict: _WORST_FIRST.index(verdict.outcome), default=_DONE)
     if verdict is _UNDECIDED or (revision.outcome is RevisionOutcome.FAILED and verdict != _DONE):
         return
     reason = without_output(verdict.reason)
@@ -125,7 +125,9 @@ def _proven(view: View, revision: StackRevision) -> set[str]:
     """Return the services of the last good revision, except those that were created anew since."""
     good = last_succeeded(revisions_of(view, revision.spec.name)) or revision
     services = filter(None, map(view.service_named, revision.proven))
-    return {one.spec.name for one in services if one.created_at_ms <= good.created_at_ms}
+    return {
+        service.spec.name for service in services if service.created_at_ms <= good.created_at_ms
+    }
 
 
 def _has_task(service: Service, revision: StackRevision, task: TaskSpec) -> bool:

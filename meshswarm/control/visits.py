@@ -82,7 +82,9 @@ def _services_touched(view: View, changed: frozenset[Key]) -> set[ServiceId]:
     if may_fit:
         found |= {s.id for s in view.services.values() if _has_no_choice(s)}
     others = filter(None, map(view.services.get, waiting - found))
-    return found | {one.id for one in others if not placed.isdisjoint(needed_by(view, one))}
+    return found | {
+        service.id for service in others if not placed.isdisjoint(needed_by(view, service))
+    }
 
 
 def _moves_groups(view: View, changed: frozenset[Key], placed: Collection[str]) -> bool:

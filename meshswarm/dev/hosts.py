@@ -94,9 +94,9 @@ def end_all(nodes: list[NodeFiles]) -> int:
     Return how many processes and containers ran.
     """
     remains = [Remains(node) for node in nodes]
-    ended = sum(one.end(remove=True) for one in remains)
-    for one in remains:  # nodes may have shared them
-        one.remove_networks()
+    ended = sum(other_remains.end(remove=True) for other_remains in remains)
+    for other in remains:  # nodes may have shared them
+        other.remove_networks()
     return ended
 
 

@@ -130,7 +130,7 @@ def _site(labelled: Labelled) -> Site:
     balancers = {
         name: _balancer(name, options, labelled.port) for name, options in tree["services"].items()
     }
-    if not balancers and any("service" not in one for one in tree["routers"].values()):
+    if not balancers and any("service" not in router for router in tree["routers"].values()):
         balancers = {"default": Balancer(port=labelled.port)}
     routers = []
     for name, options in tree["routers"].items():
@@ -149,7 +149,7 @@ def _site(labelled: Labelled) -> Site:
 
 def _self_signed(routers: Sequence[Router], written: Tree) -> Iterator[str]:
     """Yield a note for each router without `tls` whose wildcard gets no certificate."""
-    ordered = {name for one in routers for name in one.certificates}
+    ordered = {name for router in routers for name in router.certificates}
     for router in routers:
         bare = sorted(filter(is_public, router.rule.hosts - ordered))
         if bare and "https" in router.schemes and "tls" not in written[router.name]:

@@ -37,7 +37,7 @@ def checked_certificate(chain: bytes, key: bytes, host: str, foreign: Set[str]) 
         links = x509.load_pem_x509_certificates(chain[:MAX_BYTES])
         public, leaf = links[0].public_key(), links[0]
         subjects = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        issuers = [one for one in links[1:] if one.subject == leaf.issuer]
+        issuers = [link for link in links[1:] if link.subject == leaf.issuer]
     except x509.ExtensionNotFound:
         raise Invalid("it has no `subjectAltName`, without which clients refuse it") from None
     except (
@@ -58,7 +58,7 @@ def checked_certificate(chain: bytes, key: bytes, host: str, foreign: Set[str]) 
         raise Invalid("its key belongs to another certificate")
     if not _is_served(public):
         raise Invalid(f"its key must be P-256, P-384, P-521, Ed25519, or RSA from {RSA_BITS} bits")
-    names = {one.lower() for one in subjects.get_values_for_type(x509.DNSName)}
+    names = {value.lower() for value in subjects.get_values_for_type(x509.DNSName)}
     if not names & {host, wildcard_over(host)}:
         raise Invalid(
             f"it is only valid for {plain_line(listed(sorted(names), most=5)) or 'addresses'}"
@@ -73,9 +73,9 @@ def checked_certificate(chain: bytes, key: bytes, host: str, foreign: Set[str]) 
             f"it also names {taken[0]}, whose route gets its certificate elsewhere; {cure}"
         )
     # Clients need the certificate's own issuer. For later links they often know another path.
-    issuer_ends = max((one.not_valid_after_utc for one in issuers), default=None)
+    issuer_ends = max((issuer.not_valid_after_utc for issuer in issuers), default=None)
     return OwnCertificate(
-        "".join(one.public_bytes(forms.Encoding.PEM).decode() for one in links),
+        "".join(link.public_bytes(forms.Encoding.PEM).decode() for link in links),
         private.private_bytes(forms.Encoding.PEM, forms.PrivateFormat.PKCS8, forms.NoEncryption()),
         round(1_000 * leaf.not_valid_before_utc.timestamp()),
         round(1_000 * min(filter(None, (leaf.not_valid_after_utc, issuer_ends))).timestamp()),

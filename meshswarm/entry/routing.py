@@ -56,9 +56,11 @@ class _Undefined(Invalid):
 def sources_of(services: Iterable[Service]) -> list[Source]:
     """Return the services that the entry serves, the oldest first."""
     return [
-        Source(id=one.id, name=one.spec.name, stack=one.spec.stack, labelled=labelled)
-        for one in sorted(services, key=lambda one: (one.created_at_ms, one.spec.name))
-        if (labelled := served_labels(one.spec))
+        Source(id=service.id, name=service.spec.name, stack=service.spec.stack, labelled=labelled)
+        for service in sorted(
+            services, key=lambda service: (service.created_at_ms, service.spec.name)
+        )
+        if (labelled := served_labels(service.spec))
     ]
 
 
@@ -106,7 +108,9 @@ class _Joining:
             source=source,
             routers=tuple(routers),
             middlewares=middlewares,
-            balancers={full_name(name, source.id): one for name, one in site.balancers.items()},
+            balancers={
+                full_name(name, source.id): balancer for name, balancer in site.balancers.items()
+            },
             problems=tuple(problems),
             undefined=tuple(undefined),
         )
@@ -114,7 +118,9 @@ class _Joining:
     def _router(self, source: Source, router: Router) -> Router:
         resolved = evolve(
             router,
-            middlewares=tuple(self._find(source, _MIDDLEWARE, one) for one in router.middlewares),
+            middlewares=tuple(
+                self._find(source, _MIDDLEWARE, middleware) for middleware in router.middlewares
+            ),
             balancer=self._find(source, _BALANCER, router.balancer),
         )
         keys = [
@@ -136,7 +142,7 @@ class _Joining:
         ):
             inner = options.get(kind)
             if isinstance(inner, dict) and key in inner:
-                names = (self._find(source, sought, one) for one in listed(str(inner[key])))
+                names = (self._find(source, sought, name) for name in listed(str(inner[key])))
                 options = options | {kind: inner | {key: ",".join(names)}}
         return options
 
@@ -166,7 +172,7 @@ def unused_middlewares(parts: Sequence[Routed]) -> list[tuple[Source, str]]:
     with a refused router may have meant to use its own, so neither is listed.
     """
     defined = {name: options for part in parts for name, options in part.middlewares.items()}
-    waiting = [name for part in parts for one in part.routers for name in one.middlewares]
+    waiting = [name for part in parts for router in part.routers for name in router.middlewares]
     used = set[str]()
     while waiting:
         used.add(name := waiting.pop())
@@ -195,14 +201,14 @@ def wanting_routers(parts: Iterable[Routed], settings: EntrySettings) -> dict[st
     routers = sorted(
         (x for part in parts for x in part.routers), key=lambda x: (x.secrets, x.uses_dns)
     )
-    found = {name: one for one in routers for name in one.certificates}
+    found = {name: router for router in routers for name in router.certificates}
     ordered = {
-        name for name, one in found.items() if settings.answers_dns(name) and not one.secrets
+        name for name, router in found.items() if settings.answers_dns(name) and not router.secrets
     }
     return {
-        name: one
-        for name, one in found.items()
-        if one.secrets or is_wildcard(name) or wildcard_over(name) not in ordered
+        name: router
+        for name, router in found.items()
+        if router.secrets or is_wildcard(name) or wildcard_over(name) not in ordered
     }
 
 

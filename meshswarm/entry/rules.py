@@ -31,7 +31,10 @@ _OF_ONE = ("ClientIP", "Host", "HostRegexp", "Method", "Path", "PathPrefix", "Pa
 """The matchers with one argument. Traefik 2 took several, as alternatives."""
 
 _MATCHERS = {
-    **{one.lower(): one for one in (*_OF_ONE, "Header", "HeaderRegexp", "Query", "QueryRegexp")},
+    **{
+        matcher.lower(): matcher
+        for matcher in (*_OF_ONE, "Header", "HeaderRegexp", "Query", "QueryRegexp")
+    },
     "headers": "Header",
     "headersregexp": "HeaderRegexp",
     "hostheader": "Host",

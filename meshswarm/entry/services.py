@@ -32,8 +32,8 @@ def labels_of(spec: ServiceSpec) -> Labelled | None:
 def _usual_port(task: TaskSpec) -> int:
     """Return the lowest TCP port that the task declares, as Traefik does; else 80."""
     ports = [port.target for port in task.ports if port.protocol is Protocol.TCP]
-    exposed = (one.removesuffix("/tcp") for one in task.exposed)
-    ports += [int(one) for one in exposed if one.isdecimal() and len(one) <= 5]
+    exposed = (port.removesuffix("/tcp") for port in task.exposed)
+    ports += [int(port) for port in exposed if port.isdecimal() and len(port) <= 5]
     return min(ports, default=80)
 
 
@@ -46,20 +46,24 @@ def served_labels(spec: ServiceSpec) -> Labelled | None:
 def is_routed(spec: ServiceSpec) -> bool:
     """Return whether the service's labels let the entry send requests to its tasks."""
     labelled = served_labels(spec)
-    return labelled is not None and any(not one.url for one in site_of(labelled).balancers.values())
+    return labelled is not None and any(
+        not balancer.url for balancer in site_of(labelled).balancers.values()
+    )
 
 
 def route_ports(spec: ServiceSpec) -> tuple[int, ...]:
     """Return the ports of the tasks to which the service's own routers send requests."""
     site = site_of(labelled) if (labelled := served_labels(spec)) else Site()
     used = (site.balancers.get(router.balancer.partition("@")[0]) for router in site.routers)
-    return tuple(sorted({one.port for one in used if one is not None and not one.url}))
+    return tuple(
+        sorted({balancer.port for balancer in used if balancer is not None and not balancer.url})
+    )
 
 
 def has_option(spec: ServiceSpec, name: str) -> bool:
     """Return whether one of the service's balancers has this option, such as `sticky`."""
     balancers = site_of(labelled).balancers if (labelled := served_labels(spec)) else {}
-    return any(name in one.options for one in balancers.values())
+    return any(name in balancer.options for balancer in balancers.values())
 
 
 def tls_secrets(spec: ServiceSpec) -> set[str]:
@@ -99,7 +103,9 @@ def owner_of(spec: ServiceSpec) -> str:
 def shared_ports(spec: ServiceSpec, entry: ServiceSpec) -> list[int]:
     """Return the ports of the entry that another service publishes too."""
     ours = {port.published for port in entry.task.ports if spec.name != ENTRY}
-    return sorted(ours & {one.published for one in spec.task.ports if one.protocol is Protocol.TCP})
+    return sorted(
+        ours & {port.published for port in spec.task.ports if port.protocol is Protocol.TCP}
+    )
 
 
 def trespasses(spec: ServiceSpec, others: Iterable[ServiceSpec]) -> Iterator[str]:

@@ -109,15 +109,15 @@ class Tally:
                 for name, counts in answer.entries.items()
             }
             fresh += series[node].values()
-            if any(len(one) == 1 for one in series[node].values()):
+            if any(len(counts) == 1 for counts in series[node].values()):
                 gaps.append(f"the entry on {node} has been read only once")
         has_lost_one = any(own.keys() - series.get(node, {}) for node, own in self.series.items())
-        is_active = has_lost_one or any(len(one) == 1 or has_moved(one) for one in fresh)
+        is_active = has_lost_one or any(len(counts) == 1 or has_moved(counts) for counts in fresh)
         active_s = now_s if is_active or self.active_s is None else self.active_s
         missing = gaps[0] if gaps else "" if answers else "no task of the entry runs"
         measures = Measures(
             readings=_readings(fresh, missing),
-            waiting=sum(one[-1][1].held for one in fresh),
+            waiting=sum(counts[-1][1].held for counts in fresh),
             idle_ms=0 if missing else round(1_000 * (now_s - active_s)),
         )
         return Tally(series=series, active_s=active_s, measures=measures)
@@ -129,16 +129,16 @@ def unmeasured(spec: ServiceSpec, *, has_entry: bool) -> Iterator[str]:
         return
     cure = "give it a route in `x-meshswarm.http`" if has_entry else "run `meshswarm entry enable`"
     metrics = [target.metric for target in spec.autoscale.targets]
-    if names := " and ".join(one.value for one in metrics if one in METRICS):
+    if names := " and ".join(metric.value for metric in metrics if metric in METRICS):
         yield f"only the HTTP entry measures {names}, so the service never scales down: {cure}"
-    elif goes_to_zero(spec) and not all(one.is_external for one in metrics):
+    elif goes_to_zero(spec) and not all(metric.is_external for metric in metrics):
         yield f"only the HTTP entry sees that it is idle, so it never goes to 0 replicas: {cure}"
     elif spec.autoscale.min == 0 and not metrics and not spec.autoscale.schedule:
         yield f"only a request through the HTTP entry can start it from 0 replicas: {cure}"
 
 
 def _readings(fresh: Sequence[Series], missing: str) -> dict[Metric, Reading]:
-    if all(len(one) == 1 for one in fresh):
+    if all(len(counts) == 1 for counts in fresh):
         return dict.fromkeys(METRICS, Reading(missing=missing or "no task of the entry runs"))
     flow = flow_of(fresh)
     if flow.unreached_per_s > flow.requests_per_s:
@@ -194,11 +194,17 @@ def has_moved(series: Series) -> bool:
 def _quantile(histograms: Sequence[Mapping[float, float]], rank: float) -> float:
     """Interpolate within the bucket of this rank, as Prometheus does. A rank beyond the last bucket
     gives that bucket's bound. During an update, entries may have different buckets."""
-    bounds = sorted({le for one in histograms for le in one if math.isfinite(le)})
+    bounds = sorted({le for histogram in histograms for le in histogram if math.isfinite(le)})
     if rank <= 0 or not bounds:
         return 0.0
     points = [
-        (le, sum(max((n for at, n in one.items() if at <= le), default=0.0) for one in histograms))
+        (
+            le,
+            sum(
+                max((n for at, n in histogram.items() if at <= le), default=0.0)
+                for histogram in histograms
+            ),
+        )
         for le in bounds
     ]
     for (low, below), (high, within) in pairwise([(0.0, 0.0), *points]):

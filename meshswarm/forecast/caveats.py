@@ -76,7 +76,7 @@ def _why_stuck(end: View, row: VolumeGroup, lost: NodeId) -> Caveat | None:
     if row.primary != lost:
         obstacle = why_cannot_start(end, row, row.primary)
         return Caveat(Gap.CANNOT_START, obstacle, HELP) if obstacle else None
-    if not (offers := [one.offer for one in row.standbys if one.offer]):
+    if not (offers := [standby.offer for standby in row.standbys if standby.offer]):
         state = "is on a server that is down" if whole_copies(end, row) else "is missing"
         said = f"a complete copy of the data of {WHO} {state}"
         return Caveat(Gap.NO_COPY, said, "see `meshswarm volume ls`")
@@ -88,7 +88,7 @@ def _why_stuck(end: View, row: VolumeGroup, lost: NodeId) -> Caveat | None:
 
 def writes_data(spec: ServiceSpec) -> bool:
     """Return whether the service writes a volume or a path that binds it to its node."""
-    written = {one.source for one in spec.task.mounts if not one.read_only}
+    written = {mount.source for mount in spec.task.mounts if not mount.read_only}
     has_data = data_paths(spec) or written & volumes_of(spec.task).keys()
     return bool(has_data) and not spec.mode.is_global
 
@@ -96,16 +96,16 @@ def writes_data(spec: ServiceSpec) -> bool:
 def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
     """Yield the ways in which these services come back with less data than their copies promise."""
     groups: dict[str, tuple[str, ...]] = {}
-    for service in (one for one in services if not one.spec.mode.is_global):
+    for service in (service for service in services if not service.spec.mode.is_global):
         spec, name = service.spec, (service.spec.name,)
         rows = volume_groups_of(view, spec.name)
         groups |= {row.id: name for row in rows[:1] if row.id not in groups}
-        tasks = (one for one in view.tasks_of(service.id) if one.is_live)
+        tasks = (task for task in view.tasks_of(service.id) if task.is_live)
         is_bare = database_of(spec.task) and not spec.task.mounts  # a plan knows no image's volumes
         if not rows and writes_data(spec) and spec.on_lost_node is LostNode.EMPTY:
             said = f"the data of {WHO} starts empty on another server"
             yield Caveat(Gap.STARTS_EMPTY, said, "`on_lost_node: empty` asks for that", name)
-        elif any(is_bare or one.status.has_unnamed_volumes for one in tasks):
+        elif any(is_bare or task.status.has_unnamed_volumes for task in tasks):
             said = f"the unnamed volumes of {WHO} start empty on another server"
             yield Caveat(Gap.STARTS_EMPTY, said, "a deploy with a standby copies them", name)
         if rows and (rule := buffering_of(spec.task, _configs(view, spec))):
@@ -121,7 +121,7 @@ def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
 
 
 def _configs(view: View, spec: ServiceSpec) -> Iterator[str]:
-    uses = (one for one in spec.task.files if one.kind is FileKind.CONFIG)
+    uses = (use for use in spec.task.files if use.kind is FileKind.CONFIG)
     for config in map(view.content, uses):
         if isinstance(config, Config):
             yield config.data.decode(errors="replace")
@@ -137,8 +137,8 @@ def of_address(now: View, rest: View, services: Sequence[Service]) -> Iterator[C
     has_spare = floats and sum(map(can_hold, nodes_for(now, settings))) > 1
     way = "use `meshswarm entry dns`, a floating address or a load balancer"
     way = "see `meshswarm entry ls`" if floats or settings.dns else way
-    known = {one.name: one for one in report.domains}
-    for spec in (one.spec for one in services):
+    known = {records.name: records for records in report.domains}
+    for spec in (service.spec for service in services):
         for found in map(known.get, sorted(hosts_of(served_labels(spec)))):
             if found and not (found.obstacle or report.error):
                 said = f"clients of {WHO} may try the lost server for {DNS_TTL_S} s more"
@@ -151,15 +151,15 @@ def of_address(now: View, rest: View, services: Sequence[Service]) -> Iterator[C
 def merged(stack: str, caveats: Iterable[Caveat]) -> tuple[Caveat, ...]:
     """Return each exception once, with all of its services. The fatal ones come first."""
     found: dict[tuple[Gap, str], Caveat] = {}
-    for one in caveats:
-        known = found.setdefault(key := (one.code, one.sentence), one)
-        found[key] = evolve(known, services=tuple(sorted({*known.services, *one.services})))
+    for caveat in caveats:
+        known = found.setdefault(key := (caveat.code, caveat.sentence), caveat)
+        found[key] = evolve(known, services=tuple(sorted({*known.services, *caveat.services})))
 
-    def named(one: Caveat) -> Caveat:
-        who = listed([_short(name, stack) for name in one.services], most=MOST_NAMED)
-        return evolve(one, sentence=one.sentence.replace(WHO, who))
+    def named(caveat: Caveat) -> Caveat:
+        who = listed([_short(name, stack) for name in caveat.services], most=MOST_NAMED)
+        return evolve(caveat, sentence=caveat.sentence.replace(WHO, who))
 
-    return tuple(sorted(map(named, found.values()), key=lambda one: not one.is_fatal))
+    return tuple(sorted(map(named, found.values()), key=lambda caveat: not caveat.is_fatal))
 
 
 def _short(service: str, stack: str | None) -> str:

@@ -97,7 +97,9 @@ def forecast_with_view(view: View, question: Question, now_ms: int) -> tuple[For
     Raise the error if one of the commands is refused.
     """
     # The model has no requests, so no rollout may wait for their answers.
-    rollouts = {key: evolve(one, awaits_answers=False) for key, one in view.rollouts.items()}
+    rollouts = {
+        key: evolve(rollout, awaits_answers=False) for key, rollout in view.rollouts.items()
+    }
     view = evolve(view, observations=Map(), rollouts=Map(rollouts))
     model = _Model(view, question, max(now_ms, view.clock_ms))
     with unlogged():
@@ -268,7 +270,9 @@ class _Model:
     def _service_now(self, service_id: ServiceId) -> _ServiceNow:
         view, meter = self.ideal.view, self.outages.meters.get(service_id, Meter())
         service = view.services.get(service_id) or self._before.services[service_id]
-        serving = [view.tasks[one] for one in sorted(meter.serving) if one in view.tasks]
+        serving = [
+            view.tasks[task_id] for task_id in sorted(meter.serving) if task_id in view.tasks
+        ]
         return _ServiceNow(
             name=service.spec.name,
             wanted=len(meter.serving) if service.spec.mode.is_job else meter.wanted,
@@ -341,9 +345,9 @@ class _Model:
                     is_new=name not in known and was.wanted < now.wanted,
                 )
             )
-        noticed = {one.slot for one in found}
+        noticed = {outage.slot for outage in found}
         return found + [
-            one for one in self._unnoticed(service, was, now) if one.slot not in noticed
+            outage for outage in self._unnoticed(service, was, now) if outage.slot not in noticed
         ]
 
     def _unnoticed(self, service: Service, was: _ServiceNow, now: _ServiceNow) -> list[Down]:

@@ -138,7 +138,7 @@ class Host:
     def running(self) -> list[TaskId]:
         """Return the tasks that run here."""
         held = self.runtime.board.all()
-        return [one.task_id for one in held if one.state is HeldState.RUNNING]
+        return [other.task_id for other in held if other.state is HeldState.RUNNING]
 
     def work(self, task_id: TaskId) -> None:
         """Let a task that has just started end by itself later, if it has the command `WORK`."""

@@ -72,9 +72,12 @@ def imported_host(
         returns_at_once=True,
     )
     assignments = assignments_of(view, node.id)
-    host.memory = {one.task.id: (one, one.task.status) for one in assignments.values()}
-    for one in assignments.values():
-        held = _held(one.task, one.spec)
+    host.memory = {
+        assignment.task.id: (assignment, assignment.task.status)
+        for assignment in assignments.values()
+    }
+    for assignment in assignments.values():
+        held = _held(assignment.task, assignment.spec)
         if held is not None:
             host.runtime.board.put(held)
     return host
@@ -153,7 +156,7 @@ def habits(view: View) -> dict[tuple[ServiceId, int], Habit]:
     last: dict[tuple[ServiceId, int], Task] = {}
     well: set[tuple[ServiceId, int]] = set()
     done: set[tuple[ServiceId, int]] = set()
-    for task in sorted(view.tasks.values(), key=lambda one: (one.created_at_ms, one.id)):
+    for task in sorted(view.tasks.values(), key=lambda task: (task.created_at_ms, task.id)):
         key = task.service_id, task.revision
         if task.is_live and task.is_healthy:
             well.add(key)

@@ -12,30 +12,34 @@ def narrowed(view: View, stacks: Collection[str]) -> View:
     """Return the view with these stacks, the stacks that can affect them, and single services."""
     entangled = set(_entangled(view))
     kept = {None, *stacks, *(() if entangled.isdisjoint(stacks) else entangled)}
-    gone = {one.name for one in specs_in(view) if one.stack not in kept}
+    gone = {spec.name for spec in specs_in(view) if spec.stack not in kept}
     change = Transaction(view, view.index, view.term, view.clock_ms, replaying=True)
-    for service in (one for one in view.services.values() if one.spec.stack not in kept):
+    for service in (
+        service for service in view.services.values() if service.spec.stack not in kept
+    ):
         change.drop_tasks(view.tasks_of(service.id))
         change.drop_rollout(service.id)
         change.drop_run(service.id)
         change.drop_service(service)
-    for job in (one for one in view.jobs.values() if one.spec.service.stack not in kept):
+    for job in (job for job in view.jobs.values() if job.spec.service.stack not in kept):
         change.drop_job(job.id)
-    for row in (one for one in view.volume_sets.values() if not gone.isdisjoint(one.services)):
+    for row in (
+        group for group in view.volume_sets.values() if not gone.isdisjoint(group.services)
+    ):
         change.drop_row(Table.VOLUME_SETS, row.id)
     return change.view
 
 
 def _entangled(view: View) -> Iterator[str | None]:
     """Yield the stacks that compete for capacity, or whose place depends on another stack."""
-    stack_of = {one.name: one.stack for one in specs_in(view)}
+    stack_of = {service.name: service.stack for service in specs_in(view)}
     for spec in specs_in(view):
-        partners = [one.service for one in spec.task.placement.affinities]
-        partners += (one.service for one in spec.depends_on)
+        partners = [affinity.service for affinity in spec.task.placement.affinities]
+        partners += (dependency.service for dependency in spec.depends_on)
         others = {stack_of[name] for name in partners if name in stack_of} - {spec.stack}
         if others or takes_capacity(spec.task):
             yield from (spec.stack, *others)
-    units = [one.members for one in all_groups(view)]
+    units = [group.members for group in all_groups(view)]
     for members in (*units, *(members_of(view, row) for row in view.volume_sets.values())):
-        if len(own := {one.stack for one in members}) > 1:
+        if len(own := {member.stack for member in members}) > 1:
             yield from own

@@ -86,11 +86,11 @@ def _assumed(view: View, pool: NodePool, start_ms: int | None) -> AssumedProvide
     like = sample.name if sample else None
     if start_ms is not None:
         return AssumedProvider(start_ms=start_ms, basis="given", like=like)
-    events = [one for one in pool.events if one.at_ms >= pool.updated_at_ms]
-    asked = {one.node: one.at_ms for one in events if one.event == "adding"}
-    ready = (one for one in events if one.event == "ready" and one.node in asked)
-    times = [one.at_ms - asked[one.node] for one in ready]
-    is_failing = pool.state.failures > 0 and any(one.event == "failed" for one in events)
+    events = [event for event in pool.events if event.at_ms >= pool.updated_at_ms]
+    asked = {event.node: event.at_ms for event in events if event.event == "adding"}
+    ready = (event for event in events if event.event == "ready" and event.node in asked)
+    times = [event.at_ms - asked[event.node] for event in ready]
+    is_failing = pool.state.failures > 0 and any(event.event == "failed" for event in events)
     return AssumedProvider(
         start_ms=median_high(times) if times else START_MS,
         basis="history" if times else "default",
@@ -151,10 +151,10 @@ class SimulatedPools:
                 nodes_before=len(first),
                 nodes_most=self._most[name],
                 nodes=len(present),
-                coming=sum(one.phase.is_coming for one in pool.state.nodes),
+                coming=sum(node.phase.is_coming for node in pool.state.nodes),
                 max=pool.spec.max_nodes,
-                added=tuple(one for one in self._seen[name] if one not in first),
-                removed=tuple(one for one in self._seen[name] if one not in present),
+                added=tuple(seen for seen in self._seen[name] if seen not in first),
+                removed=tuple(seen for seen in self._seen[name] if seen not in present),
                 why=self._why[name] or None,
                 assumed=assumed,
             )
@@ -163,7 +163,7 @@ class SimulatedPools:
         """Return whether a decision could differ from the last one. Decisions are expensive."""
         index, last_ms = self._decided.get(pool.name, (-1, 0))
         ends = [last_ms + CALM_LOOK_MS, pool.state.not_before_ms]
-        ends += (one.idle_since_ms + pool.spec.idle_ms for one in pool.state.nodes)
+        ends += (node.idle_since_ms + pool.spec.idle_ms for node in pool.state.nodes)
         now_ms = self._ideal.log_time_ms()
         return index != self._ideal.view.index or any(last_ms < end <= now_ms for end in ends)
 
@@ -183,9 +183,9 @@ class SimulatedPools:
         for event in verdict.step.events:
             if event.event in _WORDS:
                 self._log.add("pool", f"{_WORDS[event.event]}: {event.message}", node=event.node)
-        for one in verdict.step.state.nodes:
-            if one.phase is PoolPhase.REMOVING and one.node_id is not None:
-                self._hosts.end_host(one.node_id)
+        for node in verdict.step.state.nodes:
+            if node.phase is PoolPhase.REMOVING and node.node_id is not None:
+                self._hosts.end_host(node.node_id)
         present = _present(self._ideal.view.node_pools[name])
         self._seen[name] |= dict.fromkeys(present)
         self._most[name] = max(self._most[name], len(present))
@@ -194,42 +194,42 @@ class SimulatedPools:
         """Answer the calls that are due, and let the nodes join whose time has come."""
         assumed, now_ms = self._providers[pool.name], self._ideal.log_time_ms()
         if assumed.basis == "given" and pool.state.list_error:
-            hosts = frozenset(one.name for one in pool.state.nodes).union(pool.state.unknown)
+            hosts = frozenset(member.name for member in pool.state.nodes).union(pool.state.unknown)
             yield ProviderAnswer(verb=Verb.LIST, listed=hosts, before=pool.state.nodes)
         due = calls_due(pool, now_ms)
-        for one in pool.state.nodes:
-            verb = due.get(one.name)
-            has_booted = now_ms + LOOK_MS // 2 >= one.since_ms + assumed.start_ms
+        for node in pool.state.nodes:
+            verb = due.get(node.name)
+            has_booted = now_ms + LOOK_MS // 2 >= node.since_ms + assumed.start_ms
             if verb is Verb.REMOVE:
-                error = one.error.removeprefix(REMOVE_FAILED) if assumed.basis != "given" else ""
-                yield ProviderAnswer(verb=verb, node=one.name, error=error)
+                error = node.error.removeprefix(REMOVE_FAILED) if assumed.basis != "given" else ""
+                yield ProviderAnswer(verb=verb, node=node.name, error=error)
             elif verb is Verb.ADD:
-                token_id = f"simulated-{one.name}"
+                token_id = f"simulated-{node.name}"
                 self._ideal.submit(
-                    PutPoolToken(name=pool.name, node=one.name, token_id=token_id, digest=b"")
+                    PutPoolToken(name=pool.name, node=node.name, token_id=token_id, digest=b"")
                 )
-                yield ProviderAnswer(verb=verb, node=one.name, error=assumed.error or "")
-            elif one.phase.is_coming and has_booted and not assumed.error:
-                self._arrive(pool, one)
+                yield ProviderAnswer(verb=verb, node=node.name, error=assumed.error or "")
+            elif node.phase.is_coming and has_booted and not assumed.error:
+                self._arrive(pool, node)
 
-    def _arrive(self, pool: NodePool, one: PoolNode) -> None:
+    def _arrive(self, pool: NodePool, node: PoolNode) -> None:
         """Let the node join and register. With an expired token it stays out."""
-        node_id = one.node_id or NodeId(f"simulated-{one.name}")
-        if one.node_id is None:
+        node_id = node.node_id or NodeId(f"simulated-{node.name}")
+        if node.node_id is None:
             key = bytes(KEY_CHARACTERS)
-            member = NewMember(id=node_id, name=one.name, role=MemberRole.WORKER, public_key=key)
-            token_id = one.token_ids[-1] if one.token_ids else ""
+            member = NewMember(id=node_id, name=node.name, role=MemberRole.WORKER, public_key=key)
+            token_id = node.token_ids[-1] if node.token_ids else ""
             if self._ideal.submit(JoinCluster(token_id=token_id, member=member)).error is not None:
                 return
         if node_id not in self._ideal.view.nodes:
             registration = RegisterNode(
                 node_id=node_id,
-                name=one.name,
+                name=node.name,
                 role=NodeRole.WORKER,
                 address="",
                 incarnation=1,
                 labels={},
-                description=self._description(pool, one.name),
+                description=self._description(pool, node.name),
             )
             if self._ideal.submit(registration).error is None:
                 self._hosts.start_host(self._ideal.view.nodes[node_id])
@@ -244,11 +244,11 @@ class SimulatedPools:
                 second_writers={},
                 compose_doubles={},
             )
-        managers = (one for one in self._before.sorted_nodes() if one.role is NodeRole.MANAGER)
-        release = next((one.description.meshswarm_version for one in managers), "")
+        managers = (node for node in self._before.sorted_nodes() if node.role is NodeRole.MANAGER)
+        release = next((manager.description.meshswarm_version for manager in managers), "")
         return evolve(imagined(pool.spec.offer, name).description, meshswarm_version=release)
 
 
 def _present(pool: NodePool) -> list[str]:
     phases = (PoolPhase.RUNNING, PoolPhase.DRAINING)
-    return [one.name for one in pool.state.nodes if one.phase in phases]
+    return [node.name for node in pool.state.nodes if node.phase in phases]

@@ -33,7 +33,11 @@ def slot_rows(forecast: Forecast) -> list[SlotRow]:
     changes: dict[str, list[ServingChange]] = defaultdict(list)
     for change in forecast.serving_changes:
         changes[change.service].append(change)
-    return [row for one in forecast.services for row in _rows(one, changes[one.name])]
+    return [
+        row
+        for service_forecast in forecast.services
+        for row in _rows(service_forecast, changes[service_forecast.name])
+    ]
 
 
 def _rows(service: ServiceForecast, changes: Sequence[ServingChange]) -> Iterator[SlotRow]:
@@ -41,10 +45,10 @@ def _rows(service: ServiceForecast, changes: Sequence[ServingChange]) -> Iterato
     for change in changes:
         by_slot[change.slot].append(change)
     is_served = _above_zero(service.serving_before, changes)
-    reasons = {one.slot: one.message or one.reason for one in service.down}
+    reasons = {outage.slot: outage.message or outage.reason for outage in service.down}
     for slot, own in by_slot.items():
-        firsts = {one.task: one for one in reversed(own)}
-        before = sum(not one.is_serving for one in firsts.values())
+        firsts = {serving_change.task: serving_change for serving_change in reversed(own)}
+        before = sum(not serving_change.is_serving for serving_change in firsts.values())
         serves = _above_zero(before, own)
         spans: list[tuple[int, str]] = []
         has_served = is_up = before > 0
@@ -57,7 +61,7 @@ def _rows(service: ServiceForecast, changes: Sequence[ServingChange]) -> Iterato
             kind = SERVES if is_up else UNWANTED if is_over or not has_served else kind
             if not spans or spans[-1][1] != kind:
                 spans.append((at_ms, kind))
-        started = [one.node for one in own if one.is_serving]
+        started = [serving_change.node for serving_change in own if serving_change.is_serving]
         yield SlotRow(
             slot=slot,
             service=service.name,
@@ -71,8 +75,8 @@ def _rows(service: ServiceForecast, changes: Sequence[ServingChange]) -> Iterato
 def _above_zero(before: int, changes: Sequence[ServingChange]) -> dict[int, bool]:
     """Return whether any task serves, at time 0 and at each time at which that changes."""
     found, count, last = {0: before > 0}, before, before > 0
-    for at_ms, together in groupby(changes, key=lambda one: one.at_ms):
-        ways = Counter(one.is_serving for one in together)
+    for at_ms, together in groupby(changes, key=lambda change: change.at_ms):
+        ways = Counter(change.is_serving for change in together)
         count += ways[True] - ways[False]
         if last != (count > 0):
             found[at_ms] = last = count > 0

@@ -103,15 +103,17 @@ class SimulatedGroups:
             for report in self._reports(row):
                 if report.node_id in self._up and self._ideal.has_leader:
                     self._ideal.submit(report)
-            if row.takeover or any(one.state is not CopyState.WHOLE for one in row.standbys):
+            if row.takeover or any(
+                standby.state is not CopyState.WHOLE for standby in row.standbys
+            ):
                 self._look_soon()  # only these wait for time to pass
 
     def _reports(self, row: VolumeGroup) -> Iterator[GroupReport]:
-        yield from (ReportDropped(id=row.id, node_id=one) for one in row.dropped)
+        yield from (ReportDropped(id=row.id, node_id=node_id) for node_id in row.dropped)
         takeover, last = row.takeover, snapshot_name(row.revision, 1, 0)
         users = tasks_using(self._ideal.view, row.primary, row.changes) if row.changes else ()
         is_free = not row.obstacle and all(t.status.state is not TaskState.RUNNING for t in users)
-        kept = tuple(one.name for one in row.kept)
+        kept = tuple(snapshot.name for snapshot in row.kept)
         report = ReportPrimary(id=row.id, node_id=row.primary, revision=row.revision, kept=kept)
         if takeover and row.is_seized:
             if not takeover.is_stopped:
@@ -120,8 +122,8 @@ class SimulatedGroups:
             yield evolve(report, takeover=takeover.number, snapshot=last)
         elif is_free and not row.is_ready and not row.is_ended:
             yield report
-        for one in row.standbys:
-            yield from self._of_standby(row, one, last)
+        for standby in row.standbys:
+            yield from self._of_standby(row, standby, last)
         if row.policy.streams and row.is_ready and not takeover:
             yield from self._of_stream(row)
 
@@ -129,34 +131,48 @@ class SimulatedGroups:
         """Name the synchronous standby. A complete copy is assumed to catch up at once."""
         stream = row.stream
         fit = (x for x in row.standbys if x.state is not CopyState.COPYING and not x.obstacle)
-        able = [one.node_id for one in fit if not row.obstacle] + [stream.sync]
-        best = (one for one in (stream.candidate, stream.sync, *able) if one in able)
-        if (sync := next((one for one in best if one and one in self._up), None)) != stream.sync:
+        able = [standby.node_id for standby in fit if not row.obstacle] + [stream.sync]
+        best = (node_id for node_id in (stream.candidate, stream.sync, *able) if node_id in able)
+        if (
+            sync := next((node_id for node_id in best if node_id and node_id in self._up), None)
+        ) != stream.sync:
             yield ReportSync(id=row.id, node_id=row.primary, round=stream.round, sync=sync)
 
-    def _of_standby(self, row: VolumeGroup, one: Standby, last: str) -> Iterator[ReportStandby]:
+    def _of_standby(self, row: VolumeGroup, standby: Standby, last: str) -> Iterator[ReportStandby]:
         takeover, now_ms = row.takeover, self._ideal.log_time_ms()
-        whole_ms = max(one.since_ms, self._began_ms) + COPY_MS
+        whole_ms = max(standby.since_ms, self._began_ms) + COPY_MS
         report = ReportStandby(
-            id=row.id, node_id=one.node_id, revision=row.revision, state=one.state
+            id=row.id, node_id=standby.node_id, revision=row.revision, state=standby.state
         )
-        if takeover and row.is_lost and one.offer is None and one.state is not CopyState.COPYING:
-            usual_ms = USUAL_LAG_MS if one.state is CopyState.WHOLE else None
-            lag_ms = self._lags.get((row.id, one.node_id), usual_ms)
+        if (
+            takeover
+            and row.is_lost
+            and standby.offer is None
+            and standby.state is not CopyState.COPYING
+        ):
+            usual_ms = USUAL_LAG_MS if standby.state is CopyState.WHOLE else None
+            lag_ms = self._lags.get((row.id, standby.node_id), usual_ms)
             silent_ms = now_ms - takeover.last_seen_ms
-            if (row.id, one.node_id) in self._lags and lag_ms is not None:
+            if (row.id, standby.node_id) in self._lags and lag_ms is not None:
                 lag_ms -= max(0, self._began_ms - takeover.last_seen_ms)  # it has grown since
             age_ms = None if lag_ms is None else silent_ms + lag_ms
             if silent_ms >= binding_of(row):
-                report = evolve(report, age_ms=age_ms, silent_ms=silent_ms, obstacle=one.obstacle)
+                report = evolve(
+                    report, age_ms=age_ms, silent_ms=silent_ms, obstacle=standby.obstacle
+                )
                 yield evolve(report, takeover=takeover.number, snapshot=last)
-        elif one.obstacle or row.primary not in self._up or not row.is_ready:
+        elif standby.obstacle or row.primary not in self._up or not row.is_ready:
             return
-        elif takeover and takeover.target == one.node_id and takeover.snapshot and not one.offer:
+        elif (
+            takeover
+            and takeover.target == standby.node_id
+            and takeover.snapshot
+            and not standby.offer
+        ):
             yield evolve(report, takeover=takeover.number, snapshot=takeover.snapshot)
-        elif row.policy.streams and one.state is CopyState.BEHIND:
+        elif row.policy.streams and standby.state is CopyState.BEHIND:
             return
-        elif one.state is not CopyState.WHOLE and now_ms >= whole_ms:
+        elif standby.state is not CopyState.WHOLE and now_ms >= whole_ms:
             yield evolve(report, state=CopyState.WHOLE)
 
     def outcomes(self, service: str, meter: Meter) -> Iterator[str]:
@@ -164,7 +180,7 @@ class SimulatedGroups:
         view, has_leader = self._ideal.view, self._ideal.has_leader
         for row in volume_groups_of(view, service):
             known, switch = self._before.volume_sets.get(row.id), row.last_switch
-            dead = [one.node_id for one in row.standbys if one.node_id not in self._up]
+            dead = [standby.node_id for standby in row.standbys if standby.node_id not in self._up]
             if not has_leader and row.primary not in self._up:
                 yield f"no standby takes {row.title} over without a majority of the managers"
             elif not has_leader and dead:

@@ -76,9 +76,9 @@ def verdicts(
     No further forecast begins once `is_late` returns True. `answers` are the managers' statuses.
     """
     nodes = view.servers()
-    if len(nodes) > 1 and all(one.description.wire.is_loopback for one in nodes):
+    if len(nodes) > 1 and all(node.description.wire.is_loopback for node in nodes):
         return []  # the nodes of a dev cluster are not servers
-    if sum(one.is_live for one in view.tasks.values()) > MOST_TASKS:
+    if sum(task.is_live for task in view.tasks.values()) > MOST_TASKS:
         return [Verdict(stack=x, outcome=Survival.UNKNOWN) for x in only or _stacks(view, None)]
     question = evolve(question, span_ms=SPAN_MS)
     rest = view if only is None or question.commands else narrowed(view, only)
@@ -93,11 +93,13 @@ def verdicts(
     cuts: dict[NodeId, _Cut] = {}
     judged = []
     for stack, services in stacks.items():
-        for node_id in (one for one in hosts[stack] if one not in cuts and not is_late()):
+        for node_id in (
+            node_id for node_id in hosts[stack] if node_id not in cuts and not is_late()
+        ):
             hit = [name for name in stacks if node_id in hosts[name]]
             cuts[node_id] = _cut(narrowed(rest, hit), question, margin, node_id, now_ms)
-        if all(one in cuts for one in hosts[stack]):
-            own = [cuts[one] for one in hosts[stack]]
+        if all(node_id in cuts for node_id in hosts[stack]):
+            own = [cuts[node_id] for node_id in hosts[stack]]
             judged.append(_judge(view, rest, services, own, question.lags, margin))
         else:
             judged.append(Verdict(stack=stack, outcome=Survival.UNKNOWN))
@@ -108,12 +110,14 @@ def _is_at_rest(view: View) -> bool:
     """Return whether all services work, and all copies that they ask for are in sync."""
     rows = view.volume_sets.values()
     return (
-        all(one.is_healthy for one in view.tasks.values() if one.is_live)
-        and not any(_is_idle(view, one) for own in _stacks(view, None).values() for one in own)
-        and not any(one.is_under_way for one in view.rollouts.values())
-        and all(one.state is NodeState.READY for one in view.nodes.values())
+        all(task.is_healthy for task in view.tasks.values() if task.is_live)
+        and not any(
+            _is_idle(view, service) for own in _stacks(view, None).values() for service in own
+        )
+        and not any(rollout.is_under_way for rollout in view.rollouts.values())
+        and all(node.state is NodeState.READY for node in view.nodes.values())
         and all(_is_ready(view, row) and not row.moves_to for row in rows)
-        and all(one.state is CopyState.WHOLE for row in rows for one in row.standbys)
+        and all(standby.state is CopyState.WHOLE for row in rows for standby in row.standbys)
     )
 
 
@@ -121,31 +125,31 @@ def _is_idle(view: View, service: Service) -> bool:
     """Return whether the service lacks a working task, and has not simply completed."""
     tasks = view.tasks_of(service.id)
     nodes = (view.nodes.get(x.node_id) for x in tasks if x.node_id and x.is_live and x.is_healthy)
-    if any(one and one.state is not NodeState.DOWN for one in nodes):
+    if any(node and node.state is not NodeState.DOWN for node in nodes):
         return False
-    has_completed = any(one.status.state is TaskState.COMPLETE for one in tasks)
+    has_completed = any(task.status.state is TaskState.COMPLETE for task in tasks)
     return not has_completed or wanted(view, service, ()) > 0
 
 
 def _stacks(view: View, only: Collection[str] | None) -> dict[str, list[Service]]:
     """Return the services that are meant to run, by their stacks."""
     found: dict[str, list[Service]] = {}
-    for one in sorted(view.services.values(), key=lambda x: (x.spec.stack or "", x.spec.name)):
-        spec = one.spec
+    for service in sorted(view.services.values(), key=lambda x: (x.spec.stack or "", x.spec.name)):
+        spec = service.spec
         is_meant = (spec.replicas or spec.mode.is_global) and not (
-            spec.mode.is_job or is_trial(one)
+            spec.mode.is_job or is_trial(service)
         )
         if spec.stack and is_meant and (only is None or spec.stack in only):
-            found.setdefault(spec.stack, []).append(one)
+            found.setdefault(spec.stack, []).append(service)
     return found
 
 
 def _lags(now: View, rest: View, measured: Lags) -> Lags:
     """Return the lag of each copy at rest. Only a copy that is listed as behind can be too old."""
     found: dict[tuple[str, NodeId], int | None] = {}
-    for row in (one for one in rest.volume_sets.values() if not one.policy.streams):
+    for row in (group for group in rest.volume_sets.values() if not group.policy.streams):
         present = now.volume_sets.get(row.id)
-        for key in ((row.id, one.node_id) for one in row.standbys):
+        for key in ((row.id, standby.node_id) for standby in row.standbys):
             copy = present.standby(key[1]) if present and not present.takeover else None
             lag_ms: int | None = USUAL_LAG_MS
             if copy is not None and copy.state is not CopyState.COPYING:
@@ -170,13 +174,17 @@ def _peak_loss_ms(row: VolumeGroup, lag_ms: int | None) -> int:
 
 def _groups(view: View, services: Sequence[Service]) -> list[VolumeGroup]:
     return [
-        *{row.id: row for one in services for row in volume_groups_of(view, one.spec.name)}.values()
+        *{
+            row.id: row for service in services for row in volume_groups_of(view, service.spec.name)
+        }.values()
     ]
 
 
 def _hosts_of(view: View, services: Sequence[Service]) -> list[NodeId]:
     """Return the running nodes that have tasks or data of these services."""
-    used = {task.node_id for one in services for task in view.tasks_of(one.id) if task.is_live}
+    used = {
+        task.node_id for service in services for task in view.tasks_of(service.id) if task.is_live
+    }
     used |= {row.primary for row in _groups(view, services)}
     return [x.id for x in view.sorted_nodes() if x.id in used and x.state is not NodeState.DOWN]
 
@@ -190,14 +198,16 @@ def _cut(view: View, question: Question, margin: _Margin, node_id: NodeId, now_m
         question, commands=(), killed=(node_id,), managers=managers, assumed=AFTER_CUT
     )
     found, end = forecast_with_view(view, question, now_ms)
-    return _Cut(node_id, {one.name: one for one in found.services}, end, found.has_quorum)
+    return _Cut(
+        node_id, {forecast.name: forecast for forecast in found.services}, end, found.has_quorum
+    )
 
 
 def _of_one_server(view: View, stack: str) -> Verdict:
     return Verdict(
         stack=stack,
         outcome=Survival.FAILS,
-        fatal_nodes=tuple(one.name for one in view.servers()),
+        fatal_nodes=tuple(server.name for server in view.servers()),
         exceptions=(caveats.ONE_SERVER,),
     )
 
@@ -212,26 +222,30 @@ def _judge(
 ) -> Verdict:
     """Return the verdict of one stack."""
     stack, rows = services[0].spec.stack or "", _groups(rest, services)
-    idle = [one.spec.name for one in services if _is_idle(rest, one)]
+    idle = [service.spec.name for service in services if _is_idle(rest, service)]
     said = f"no task of {caveats.WHO} works even now"
     found = [Caveat(Gap.NOT_RUNNING, said, f"see `meshswarm why {x}`", (x,), True) for x in idle]
-    working = [one for one in services if one.spec.name not in idle]
+    working = [service for service in services if service.spec.name not in idle]
     no_majority = caveats.no_majority(rest)
-    harms = [(cut.node_id, one) for cut in cuts for one in _harms(cut, working, no_majority)]
+    harms = [(cut.node_id, caveat) for cut in cuts for caveat in _harms(cut, working, no_majority)]
     needed = margin.needed if idle else _needed_for_leases(rest, rows, margin)
     harms += ((node_id, no_majority) for node_id in needed)
-    found += (*(one for _, one in harms), *caveats.of_data(rest, services))
+    found += (*(caveat for _, caveat in harms), *caveats.of_data(rest, services))
     found += caveats.of_address(now, rest, services)
     verdict = Verdict(
         stack=stack,
         outcome=Survival.FAILS,
-        fatal_nodes=tuple(sorted({rest.nodes[on].name for on, one in harms if one.is_fatal})),
+        fatal_nodes=tuple(sorted({rest.nodes[on].name for on, caveat in harms if caveat.is_fatal})),
         exceptions=caveats.merged(stack, found),
     )
-    if any(one.is_fatal for one in found):
+    if any(caveat.is_fatal for caveat in found):
         return verdict
-    fates = (cut.fates[one.spec.name] for cut in cuts for one in services)
-    away_ms = [_away_ms(one, volume_groups_of(rest, one.name)) for one in fates if one.serving]
+    fates = (cut.fates[service.spec.name] for cut in cuts for service in services)
+    away_ms = [
+        _away_ms(forecast, volume_groups_of(rest, forecast.name))
+        for forecast in fates
+        if forecast.serving
+    ]
     away_ms += (STALL_MS for row in rows if row.policy.streams)
     copies = ((row, copy.node_id) for row in rows for copy in row.standbys)
     losses_ms = [_peak_loss_ms(row, lags.get((row.id, node_id))) for row, node_id in copies]
@@ -246,7 +260,7 @@ def _judge(
 
 
 def _harms(cut: _Cut, services: Sequence[Service], no_majority: Caveat) -> Iterator[Caveat]:
-    for spec in (one.spec for one in services):
+    for spec in (service.spec for service in services):
         fate = cut.fates[spec.name]
         if fate.serving < fate.serving_before and (fate.is_short or not fate.serving):
             found = caveats.why_down(cut.end, spec, fate, cut.node_id)
@@ -278,6 +292,8 @@ def _is_ready(now: View, later: VolumeGroup) -> bool:
     if row.policy.streams:
         ready = [row.stream.sync] if row.stream.sync else []
     else:
-        ready = [one.node_id for one in row.standbys if one.state is not CopyState.COPYING]
-    up = (one for one in ready if now.nodes[one].state is not NodeState.DOWN)
-    return any(later.standby(one) and not why_cannot_start(now, row, one) for one in up)
+        ready = [
+            standby.node_id for standby in row.standbys if standby.state is not CopyState.COPYING
+        ]
+    up = (node_id for node_id in ready if now.nodes[node_id].state is not NodeState.DOWN)
+    return any(later.standby(node_id) and not why_cannot_start(now, row, node_id) for node_id in up)

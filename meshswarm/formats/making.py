@@ -21,8 +21,10 @@ def maker[T](cls: type[T]) -> Callable[..., T]:
     filled in.
     """
     fields = attrs.fields(cls)  # type: ignore[arg-type]  # it refuses other classes itself
-    assert not any(one.converter or one.validator for one in fields), f"{cls} checks its values"
-    names = [one.name for one in fields]
+    assert not any(field.converter or field.validator for field in fields), (
+        f"{cls} checks its values"
+    )
+    names = [field.name for field in fields]
     twin = type(f"Fresh{cls.__name__}", cls.__bases__, {"__slots__": tuple(names)})
     lines = [
         f"def make({', '.join(names)}):",

@@ -58,12 +58,12 @@ def counters_of(names: Iterable[str]) -> dict[str, tuple[int, int]]:
 
     Only cgroup v2 counts how often a cgroup had no memory. With v1, the second number stays 0.
     """
-    paths = {one.name: one for group in memory_groups() for one in (group, *group.parents)}
+    paths = {folder.name: folder for group in memory_groups() for folder in (group, *group.parents)}
 
     def read(group: Path) -> tuple[int, int]:
         return kills_in(group), _sum(group / "memory.events", "oom ")
 
-    return {name: read(paths[one]) for name in names for one in paths if name in one}
+    return {name: read(paths[path]) for name in names for path in paths if name in path}
 
 
 def memory_groups() -> set[Path]:

@@ -111,7 +111,7 @@ def _check_yaml(text: str) -> None:
 
 def _nested(metadata: dict[str, Any], recipient: str) -> dict[str, object]:
     """Return the new metadata for JSON or YAML."""
-    own = [one["enc"] for one in metadata.get("age") or () if one["recipient"] == recipient]
+    own = [entry["enc"] for entry in metadata.get("age") or () if entry["recipient"] == recipient]
     if not own:
         raise NotForRecipient
     kept = {

@@ -112,10 +112,14 @@ class Connections:
         not known, because ZeroMQ passes on a message only once all its frames are there.
         """
         return {
-            each: one.owner
-            for each, one in self.known.items()
-            if (one.since < before if one.owner is None else one.owner in owners)
-            and one.received() > limit
+            each: connection.owner
+            for each, connection in self.known.items()
+            if (
+                connection.since < before
+                if connection.owner is None
+                else connection.owner in owners
+            )
+            and connection.received() > limit
         }
 
     def cut(self, descriptor: int) -> None:

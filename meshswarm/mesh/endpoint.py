@@ -235,7 +235,10 @@ class Endpoint:
             for peer in self._site.allowed.values()
             if peer.role is not PeerRole.MANAGER and taken.isdisjoint((peer.id, peer.name))
         ]
-        dialed = [evolve(one, address=self._addresses.get(one.id, one.address)) for one in managers]
+        dialed = [
+            evolve(manager, address=self._addresses.get(manager.id, manager.address))
+            for manager in managers
+        ]
         self.set_peers([*others, *dialed])
 
     def answer_as_worker(self) -> None:

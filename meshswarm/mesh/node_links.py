@@ -57,18 +57,20 @@ async def reach(managers: Sequence[Link], node_id: NodeId) -> NodeLink:
     :raises NotFound: if the cluster has no such node.
     """
     failure = ""
-    for link in sorted(managers, key=lambda one: not one.is_up):
+    for link in sorted(managers, key=lambda manager: not manager.is_up):
         try:
             reply = await link.call(Lane.CONTROL, WAY, node_id, timeout_s=WAY_TIMEOUT_S)
         except Unavailable as error:
             failure = error.message
             continue
-        server = next((one for one in managers if one.peer.id == reply.body), link)
+        server = next((manager for manager in managers if manager.peer.id == reply.body), link)
         with suppress(Unavailable):
             await server.ready(SHORTCUT_TIMEOUT_S)
             return NodeLink(node_id, server)
         # A manager's own agent asks that manager first, which has no better way than itself.
-        return NodeLink(node_id, next((one for one in reversed(managers) if one.is_up), link))
+        return NodeLink(
+            node_id, next((manager for manager in reversed(managers) if manager.is_up), link)
+        )
     raise Unavailable(failure or "no manager is known", hint="meshswarm node ls")
 
 

@@ -74,7 +74,9 @@ def webhook_of(url: str) -> Webhook:
         authority=(f"[{host}]" if ":" in host else host) + (f":{port}" if port else ""),
         path=quote(path, safe="%/?:@!$&'()*+,;=[]"),
         authorization="" if parts.username is None else f"Basic {base64.b64encode(login).decode()}",
-        payload=next((one for one in Payload if url.endswith(_PAYLOAD + one.value)), Payload.JSON),
+        payload=next(
+            (payload for payload in Payload if url.endswith(_PAYLOAD + payload.value)), Payload.JSON
+        ),
     )
 
 

@@ -95,7 +95,7 @@ class Period:
         limits = (("min", self.min), ("max", self.max))
         given = ", ".join(f"{name} {value}" for name, value in limits if value is not None)
         units = (("h", 3_600), ("m", 60))
-        unit, size = next((one for one in units if not self.duration_s % one[1]), ("s", 1))
+        unit, size = next((unit for unit in units if not self.duration_s % unit[1]), ("s", 1))
         lasts = f"{self.duration_s / size:.10g}{unit}"
         return f"{given} from `{self.cron}` {self.timezone} for {lasts}"
 
@@ -162,7 +162,7 @@ class Measures:
     whose requests nobody counts."""
 
     def __or__(self, other: Measures) -> Measures:
-        idle = [one.idle_ms for one in (self, other) if one.idle_ms is not None]
+        idle = [measures.idle_ms for measures in (self, other) if measures.idle_ms is not None]
         return Measures(
             readings={**self.readings, **other.readings},
             waiting=self.waiting + other.waiting,

@@ -35,7 +35,7 @@ def _fault(target: Target, setting: Autoscale, task: TaskSpec) -> str:
 def _command_fault(target: Target, setting: Autoscale) -> str:
     if not 0 < len(" ".join(target.command)) <= MAX_QUESTION:
         return f"needs a command of 1 to {MAX_QUESTION:,} characters"
-    if not setting.min or any(one.min == 0 and one.max != 0 for one in setting.schedule):
+    if not setting.min or any(period.min == 0 and period.max != 0 for period in setting.schedule):
         return (
             "runs inside a replica, so it cannot start the first one: set `min` to 1 or more, or "
             "use the target `prometheus`"

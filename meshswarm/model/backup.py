@@ -161,7 +161,7 @@ class Backup:
     @property
     def failures(self) -> list[str]:
         """Return a sentence for each thing that is missing from the backup."""
-        parts = (f"{one.title}: {one.failure}" for one in self.parts if one.failure)
+        parts = (f"{part.title}: {part.failure}" for part in self.parts if part.failure)
         return [self.failure, *parts] if self.failure else list(parts)
 
     @property
@@ -315,7 +315,7 @@ class Restore:
     @property
     def names(self) -> tuple[str, ...]:
         """Return the volumes and paths that get new content."""
-        return (*(one.name for one in self.parts if one.kind is PartKind.DATA), *self.empties)
+        return (*(part.name for part in self.parts if part.kind is PartKind.DATA), *self.empties)
 
     @property
     def staging(self) -> str:
@@ -381,4 +381,4 @@ def trial_files(row: Restore) -> str:
 def is_inner_path(path: str) -> bool:
     """Return whether the path is relative, normalised, and stays below its folder."""
     is_text = len(path) <= 4_096 and "\0" not in path
-    return is_text and all(one not in ("", ".", "..") for one in path.split("/"))
+    return is_text and all(part not in ("", ".", "..") for part in path.split("/"))

@@ -84,13 +84,13 @@ def _schedule(text: str) -> tuple[str, str]:
         return _every(" ".join(fields)), timezone
     if len(fields) == 6 and not fields.pop(0).isdecimal():
         raise Invalid(f"{PREFIX}schedule: a job runs once a minute at most; write 0 for seconds")
-    expression = " ".join("*" if one == "?" else one for one in fields)
+    expression = " ".join("*" if field == "?" else field for field in fields)
     return _WORDS.get(expression, expression), timezone
 
 
 def _every(text: str) -> str:
     match = _EVERY.fullmatch(text)
-    hours, minutes, seconds = (int(one or 0) for one in match.groups()) if match else (0, 0, 0)
+    hours, minutes, seconds = (int(group or 0) for group in match.groups()) if match else (0, 0, 0)
     minutes, seconds = divmod(3_600 * hours + 60 * minutes + seconds, 60)
     if minutes and not seconds:
         if minutes < 60 and 60 % minutes == 0:

@@ -195,7 +195,9 @@ PROGRAMS = (
     ),
 )
 
-SERIES = tuple(series for one in PROGRAMS if one.startup for series in one.startup.series)
+SERIES = tuple(
+    series for program in PROGRAMS if program.startup for series in program.startup.series
+)
 
 
 @frozen
@@ -247,9 +249,9 @@ def release_of(startup: Startup, use: DatabaseUse, declared: Declared) -> Releas
     texts = [(x, declared.versions[x.variable]) for x in SERIES if x.variable in declared.versions]
     texts += ((x, tag) for x in startup.series if re.fullmatch(f"(.*/)?({x.images})", name))
     texts += ((x, text) for x in _POSTGRES.series for text in re.findall(r"\bpg(\d+)", tag))
-    series, text = next((one for one in texts if one[0] in startup.series), (None, ""))
+    series, text = next((text for text in texts if text[0] in startup.series), (None, ""))
     numbers = re.match(r"(?:\d+:)?(\d+)(?:\.(\d+))?", text)  # Debian's versions have an epoch
-    version = tuple(int(one) for one in numbers.groups() if one) if numbers else ()
+    version = tuple(int(group) for group in numbers.groups() if group) if numbers else ()
     version = version[: series.parts] if series else ()
     path = volume = startup.path
     if startup is _POSTGRES and (version >= (18,) if version else POSTGRES_HOME in use.mounts):
@@ -272,11 +274,13 @@ def _name_and_tag(image: str) -> tuple[str, str]:
 def program_of(task: TaskSpec) -> Program | None:
     """Return the known program that the task runs, if any."""
     image = _name_and_tag(task.image or "")[0]
-    written = [one.target for one in task.mounts if not one.read_only]
-    for one in PROGRAMS:
-        has_path = one.database_path and any(is_within(x, one.database_path) for x in written)
-        if has_path or re.fullmatch(f"(.*/)?({one.images})", image):
-            return one
+    written = [mount.target for mount in task.mounts if not mount.read_only]
+    for program in PROGRAMS:
+        has_path = program.database_path and any(
+            is_within(x, program.database_path) for x in written
+        )
+        if has_path or re.fullmatch(f"(.*/)?({program.images})", image):
+            return program
     return None
 
 

@@ -144,8 +144,8 @@ class AddressFacts:
     """The address that keepalived has put on this host; empty if it has put none."""
 
     def __attrs_post_init__(self) -> None:
-        for one in self.interfaces:  # other nodes compute with these values
-            ip_interface(one)
+        for interface in self.interfaces:  # other nodes compute with these values
+            ip_interface(interface)
 
 
 @frozen(kw_only=True)

@@ -55,7 +55,7 @@ def unnamed(spec: TaskSpec, declared: Iterable[str]) -> list[Mount]:
     """
     mounts, in_memory = spec.mounts, spec.options.get("tmpfs") or ()
     taken = {mount.target for mount in mounts}
-    taken |= {posixpath.normpath(one.partition(":")[0]) for one in in_memory}
+    taken |= {posixpath.normpath(mount.partition(":")[0]) for mount in in_memory}
     paths = (posixpath.normpath(path) for path in declared)
     own = [mount for mount in mounts if mount.kind is MountKind.VOLUME and not mount.source]
     return own + [Mount(kind=MountKind.VOLUME, target=path) for path in paths if path not in taken]
@@ -64,12 +64,12 @@ def unnamed(spec: TaskSpec, declared: Iterable[str]) -> list[Mount]:
 def with_given_names(spec: ServiceSpec, targets: Iterable[str]) -> ServiceSpec:
     """Return the spec with a named volume at each of these paths at which it has no other data."""
     paths = set(targets)
-    new = [one for one in unnamed(spec.task, paths) if one.target in paths]
+    new = [mount for mount in unnamed(spec.task, paths) if mount.target in paths]
     if not new:
         return spec
-    others = [one for one in spec.task.mounts if one not in new]
-    given = [evolve(one, source=given_name(spec.name, one.target)) for one in new]
-    given += (one for one in others if has_given_name(spec.name, one))
+    others = [mount for mount in spec.task.mounts if mount not in new]
+    given = [evolve(mount, source=given_name(spec.name, mount.target)) for mount in new]
+    given += (mount for mount in others if has_given_name(spec.name, mount))
     # A fixed order keeps the spec the same, whichever of the names a deploy finds first.
     mounts = (*(x for x in others if x not in given), *sorted(given, key=lambda x: x.target))
     return evolve(spec, task=evolve(spec.task, mounts=mounts))
@@ -83,5 +83,5 @@ def with_kept_names(spec: ServiceSpec, present: ServiceSpec) -> ServiceSpec:
     has_volume = any(x.kind is MountKind.VOLUME and x.source for x in spec.task.mounts)
     if spec.standby and spec.standby.streams and has_volume:
         return spec
-    kept = (one.target for one in present.task.mounts if has_given_name(present.name, one))
+    kept = (mount.target for mount in present.task.mounts if has_given_name(present.name, mount))
     return with_given_names(spec, kept)

@@ -85,7 +85,7 @@ def is_within(path: str, folder: str) -> bool:
 def below(folder: str, paths: Iterable[str]) -> tuple[str, ...]:
     """Return those of the paths that lie below the folder, relative to it and sorted."""
     start = folder.rstrip("/") + "/"
-    return tuple(sorted(one.removeprefix(start) for one in paths if one.startswith(start)))
+    return tuple(sorted(path.removeprefix(start) for path in paths if path.startswith(start)))
 
 
 def literal(path: object) -> str:
@@ -96,12 +96,14 @@ def literal(path: object) -> str:
 def is_of_host(path: str) -> bool:
     """Return whether the path is a socket, a device or a part of the host's own system."""
     is_socket = path.endswith((".sock", ".socket"))
-    return is_socket or path in _HOST_PATHS or any(is_within(path, one) for one in _HOST_FOLDERS)
+    return (
+        is_socket or path in _HOST_PATHS or any(is_within(path, folder) for folder in _HOST_FOLDERS)
+    )
 
 
 def outlasts_reboot(path: str) -> bool:
     """Return whether a host keeps the path when it boots."""
-    return not any(is_within(path, one) for one in _EMPTIED_AT_BOOT)
+    return not any(is_within(path, folder) for folder in _EMPTIED_AT_BOOT)
 
 
 def path_of(mount: Mount) -> str:
@@ -134,13 +136,13 @@ def _type_of(mount: Mount) -> str:
 
 def is_shared_path(service: ServiceSpec, path: str) -> bool:
     """Return whether the service says that all hosts have the same content at this path."""
-    return any(is_within(path, one) for one in paths_in(service, SHARED_PATHS))
+    return any(is_within(path, other) for other in paths_in(service, SHARED_PATHS))
 
 
 def paths_in(service: ServiceSpec, label: str) -> list[str]:
     """Return the absolute paths that this label of the service lists."""
-    listed = (one.strip() for one in service.labels.get(label, "").split(","))
-    return [posixpath.normpath(one) for one in listed if is_path(one)]
+    listed = (part.strip() for part in service.labels.get(label, "").split(","))
+    return [posixpath.normpath(container) for container in listed if is_path(container)]
 
 
 def data_paths(service: ServiceSpec, task: TaskSpec | None = None) -> tuple[str, ...]:
@@ -150,10 +152,10 @@ def data_paths(service: ServiceSpec, task: TaskSpec | None = None) -> tuple[str,
     """
     if service.mode.is_global:
         return ()
-    written = (path_of(one) for one in (task or service.task).mounts if not one.read_only)
-    own = [one for one in written if one and not is_of_host(one)]
-    own = [one for one in own if one not in paths_in(service, SPECIAL_FILES)]
-    return tuple(dict.fromkeys(one for one in own if not is_shared_path(service, one)))
+    written = (path_of(mount) for mount in (task or service.task).mounts if not mount.read_only)
+    own = [path for path in written if path and not is_of_host(path)]
+    own = [address for address in own if address not in paths_in(service, SPECIAL_FILES)]
+    return tuple(dict.fromkeys(address for address in own if not is_shared_path(service, address)))
 
 
 def fenced(service: ServiceSpec, task: TaskSpec) -> TaskSpec:
@@ -169,7 +171,7 @@ def fenced(service: ServiceSpec, task: TaskSpec) -> TaskSpec:
 
 
 def _writes_shared(service: ServiceSpec, task: TaskSpec) -> bool:
-    return any(is_shared_data(service, one) for one in task.mounts)
+    return any(is_shared_data(service, mount) for mount in task.mounts)
 
 
 def is_shared_data(service: ServiceSpec, mount: Mount) -> bool:
@@ -183,9 +185,9 @@ def is_shared_data(service: ServiceSpec, mount: Mount) -> bool:
 def writes_through_host(task: TaskSpec) -> bool:
     """Return whether the task can write to a network volume, or to a path that may be shared."""
     return any(
-        not is_of_host(path) if (path := path_of(one)) else _is_on_network(one)
-        for one in task.mounts
-        if not one.read_only
+        not is_of_host(path) if (path := path_of(mount)) else _is_on_network(mount)
+        for mount in task.mounts
+        if not mount.read_only
     )
 
 
@@ -209,12 +211,15 @@ def _may_run_twice(service: ServiceSpec, task: TaskSpec) -> bool:
 def _never_moves(service: ServiceSpec, task: TaskSpec) -> bool:
     """Return whether no successor starts on another node when the task's node is silent."""
     is_pinned = any(
-        one.key in ("node.id", "node.hostname") and one.comparison is Comparison.EQUAL
-        for one in task.constraints
+        constraint.key in ("node.id", "node.hostname") and constraint.comparison is Comparison.EQUAL
+        for constraint in task.constraints
     )
     has_data = data_paths(service, task) or any(
-        one.kind is MountKind.VOLUME and one.source and not one.external and not is_shared(one)
-        for one in task.mounts
+        mount.kind is MountKind.VOLUME
+        and mount.source
+        and not mount.external
+        and not is_shared(mount)
+        for mount in task.mounts
     )
     waits = bool(has_data) and service.on_lost_node is LostNode.WAIT
     return is_pinned or waits or task.restart.condition is RestartCondition.NONE

@@ -125,7 +125,7 @@ class Image:
         """Return the ids that the image can have in an engine."""
         # In a containerd store the original has another id than a copy. A client that is limited
         # to stacks is not believed on that.
-        originals = (one.source_id for one in self.names if one.source_id and not one.stack)
+        originals = (name.source_id for name in self.names if name.source_id and not name.stack)
         return tuple(dict.fromkeys((self.manifest.config.digest, self.manifest.digest, *originals)))
 
     @property

@@ -198,7 +198,7 @@ class Wire:
     def port_problem(self, port: int, protocol: Protocol) -> str:
         """Return why the node cannot listen on a published port; empty if it can."""
         start = CANNOT_LISTEN.format(port=port, protocol=protocol.value)
-        return next((one for one in self.problems if one.startswith(start)), "")
+        return next((problem for problem in self.problems if problem.startswith(start)), "")
 
 
 def about_closed_port(port: int, protocol: Protocol, owner: str, reason: str) -> str:

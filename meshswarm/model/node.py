@@ -194,7 +194,7 @@ class Node:
     @property
     def is_left_out(self) -> bool:
         """Return whether the node may still believe that no takeover is possible without it."""
-        marks = [one.event for one in self.events if one.event in (LEFT_OUT, REJOINED)]
+        marks = [event.event for event in self.events if event.event in (LEFT_OUT, REJOINED)]
         return marks[-1:] == [LEFT_OUT]
 
     @property
@@ -205,20 +205,22 @@ class Node:
     def is_unhealthy_for(self, runtime: RuntimeKind) -> bool:
         """Return `is_unhealthy` for the tasks of one runtime. Plain processes need no engine."""
         harmless = () if runtime is RuntimeKind.DOCKER else (ConditionKind.ENGINE,)
-        conditions = (one for one in self.conditions if one.kind not in harmless)
-        return any(one.kind.harms_all_tasks and not one.is_shared for one in conditions)
+        conditions = (condition for condition in self.conditions if condition.kind not in harmless)
+        return any(
+            condition.kind.harms_all_tasks and not condition.is_shared for condition in conditions
+        )
 
     @property
     def is_unhealthy_for_groups(self) -> bool:
         """Return whether volume groups should leave the node. Every kind of condition counts."""
-        return not all(one.is_shared for one in self.conditions)
+        return not all(condition.is_shared for condition in self.conditions)
 
     @property
     def why_unhealthy(self) -> str:
         """Return the conditions as a clause; "" if the node has none, or is down."""
         present = () if self.state is NodeState.DOWN else self.conditions
-        return ", and ".join(one.message for one in present)
+        return ", and ".join(config.message for config in present)
 
     def suffers(self, *kinds: ConditionKind) -> bool:
         """Return whether the node has a condition of one of these kinds."""
-        return any(one.kind in kinds for one in self.conditions)
+        return any(condition.kind in kinds for condition in self.conditions)

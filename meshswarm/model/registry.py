@@ -178,9 +178,9 @@ def images_needed(task: TaskSpec) -> list[NeededImage]:
         pull_policy=task.pull_policy,
     )
     of_steps = (step.get("image", own.image) for step in task.options.get("pre_start", ()))
-    found = [own, *(evolve(own, image=one, digest="") for one in of_steps if one != own.image)]
-    mounted = (one.source for one in task.mounts if one.kind is MountKind.IMAGE)
-    return list(dict.fromkeys([*found, *(NeededImage(image=one) for one in mounted if one)]))
+    found = [own, *(evolve(own, image=step, digest="") for step in of_steps if step != own.image)]
+    mounted = (mount.source for mount in task.mounts if mount.kind is MountKind.IMAGE)
+    return list(dict.fromkeys([*found, *(NeededImage(image=mount) for mount in mounted if mount)]))
 
 
 def sealed_name(host: str) -> str:

@@ -404,7 +404,7 @@ class VolumeGroup:
 
     def standby(self, node_id: NodeId | None) -> Standby | None:
         """Return the standby on this node; None if the node is not a standby."""
-        return next((one for one in self.standbys if one.node_id == node_id), None)
+        return next((standby for standby in self.standbys if standby.node_id == node_id), None)
 
     def state_in_words(self, standby: Standby) -> str:
         """Return the state of a copy as people read it."""

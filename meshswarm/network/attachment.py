@@ -42,11 +42,13 @@ def attached(assignment: Assignment, outlook: Outlook) -> Assignment:
 def _service_addresses(outlook: Outlook, stack: str | None) -> dict[str, str]:
     """Return `WEB_ADDRESS=127.0.0.1:8080` for each service of the stack that has a port on every
     node. Plain processes use the host's resolver, which knows no services."""
-    services = (one for one in outlook.routes.services.values() if stack and one.stack == stack)
+    services = (
+        route for route in outlook.routes.services.values() if stack and route.stack == stack
+    )
     return {
-        re.sub(r"\W", "_", one.short_name).upper() + "_ADDRESS": f"{LOOPBACK}:{port.published}"
-        for one in sorted(services, key=lambda one: one.name)
-        for port in one.ports[:1]
+        re.sub(r"\W", "_", route.short_name).upper() + "_ADDRESS": f"{LOOPBACK}:{port.published}"
+        for route in sorted(services, key=lambda service_route: service_route.name)
+        for port in route.ports[:1]
     }
 
 
@@ -89,7 +91,7 @@ def _resolvers(outlook: Outlook, network: Network) -> list[str]:
 def _resolver_options(spec: TaskSpec) -> list[str]:
     """Return the task's `dns_opt` without `ndots`, with which the engine itself answers all names
     without a dot. An empty list would bring in the options of the host, so it gets a default."""
-    kept = [one for one in spec.options.get("dns_opt", ()) if not is_ndots(one)]
+    kept = [option for option in spec.options.get("dns_opt", ()) if not is_ndots(option)]
     return kept or ["attempts:2"]
 
 

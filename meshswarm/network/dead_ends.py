@@ -29,25 +29,28 @@ class DeadEnds:
 
 def dead_ends(before: Outlook | None, after: Outlook) -> DeadEnds:
     """Return the dead ends that are new since `before`; if that is None, all lost tasks count."""
-    running = {key for key, one in after.routes.tasks.items() if one.standing in _RUNNING}
+    running = {key for key, endpoint in after.routes.tasks.items() if endpoint.standing in _RUNNING}
     counted = _RUNNING if before else _RUNNING | {Standing.LOST}
     before = before or after
-    earlier = [one for one in before.routes.tasks.values() if one.standing in counted]
+    earlier = [
+        endpoint for endpoint in before.routes.tasks.values() if endpoint.standing in counted
+    ]
     # The kernel goes on sending for a plain process that has ended.
     gone = [
-        one
-        for one in earlier
-        if one.task_id not in running and (not one.is_process or one.task_id in after.routes.tasks)
+        endpoint
+        for endpoint in earlier
+        if endpoint.task_id not in running
+        and (not endpoint.is_process or endpoint.task_id in after.routes.tasks)
     ]
     if not gone:
         return DeadEnds()
-    staying = (one for one in earlier if one.task_id in running)
+    staying = (endpoint for endpoint in earlier if endpoint.task_id in running)
     networks = before.routes.networks
     return DeadEnds(
         tasks={
-            address: networks[name].services.get(one.service_id, "")
-            for one in gone
-            for name, address in one.addresses.items()
+            address: networks[name].services.get(endpoint.service_id, "")
+            for endpoint in gone
+            for name, address in endpoint.addresses.items()
             if name in networks
         },
         targets=_targets(before, gone) - _targets(before, staying),
@@ -72,9 +75,9 @@ def closed(outlook: Outlook, ingress: Ingress) -> Ingress:
 def _targets(outlook: Outlook, tasks: Iterable[TaskEndpoint]) -> frozenset[Target]:
     """Return the targets on other nodes. On this node, the fence resets the connections itself."""
     return frozenset(
-        (node_address(outlook.me.wire.pool, outlook.peers[one.node_id].number), port)
-        for one in tasks
-        if one.node_id in outlook.peers
-        for port, protocol in one.ingress_ports
+        (node_address(outlook.me.wire.pool, outlook.peers[endpoint.node_id].number), port)
+        for endpoint in tasks
+        if endpoint.node_id in outlook.peers
+        for port, protocol in endpoint.ingress_ports
         if protocol is Protocol.TCP
     )

@@ -103,8 +103,12 @@ def vxlans_of(outlook: Outlook) -> Iterator[Vxlan]:
 
 
 def _entries(outlook: Outlook, network: Network) -> Iterator[Entry]:
-    tasks = (one for one in outlook.members[network.name] if one.standing is not Standing.LOST)
-    places = [(one.node_id, one.addresses[network.name]) for one in tasks]
+    tasks = (
+        endpoint
+        for endpoint in outlook.members[network.name]
+        if endpoint.standing is not Standing.LOST
+    )
+    places = [(endpoint.node_id, endpoint.addresses[network.name]) for endpoint in tasks]
     for stream in outlook.routes.volume_sets.values():
         places += stream.addresses.items() if stream.network == network.name else ()
     for node_id, address in places:
@@ -158,13 +162,13 @@ def routing_commands(
     """
     ours = set(filter(None, map(own_rule, rows)))
     others = (row["priority"] for row in rows if not own_rule(row))
-    first = min([FROM_WIRE, *(one - 2 for one in others if one >= _EARLIEST)])
+    first = min([FROM_WIRE, *(other - 2 for other in others if other >= _EARLIEST)])
     from_wire = f"pref {first} iif {WIRE} lookup main suppress_prefixlength 0"
     by_mark = {f"pref {first + 1} fwmark {MARK + number}": number for number in NODES}
     if from_wire not in ours:
         yield f"rule add {from_wire} {KEPT}"
     yield from return_commands(pool, peers, [by_mark[x] for x in ours & by_mark.keys()], first + 1)
-    yield from (f"rule del {one}" for one in sorted(ours - {from_wire, *by_mark}))
+    yield from (f"rule del {rule}" for rule in sorted(ours - {from_wire, *by_mark}))
 
 
 def return_commands(

@@ -239,7 +239,7 @@ def _with_addresses(query: dns.message.Message, addresses: Sequence[str], is_tcp
     """Return an answer with as many addresses as fit. musl before 1.2.4 never retries over TCP."""
     limit = TCP_BYTES if is_tcp else max(PLAIN_BYTES, min(query.payload, EDNS_BYTES))
     fitting = 1 if len(addresses) == 1 else (limit - len(_response(query))) // RECORD_BYTES
-    records = [GenericRdata(IN, RdataType.A, inet_aton(one)) for one in addresses[:fitting]]
+    records = [GenericRdata(IN, RdataType.A, inet_aton(address)) for address in addresses[:fitting]]
     return _response(query, records=records, is_truncated=len(addresses) > fitting and not is_tcp)
 
 

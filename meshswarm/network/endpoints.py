@@ -84,7 +84,7 @@ class TaskEndpoint:
     def ingress_ports(self) -> Mapping[tuple[int, Protocol], Port]:
         """Return the ports that every node can lead to, by published number and protocol. During a
         rollout from `mode: host`, the earlier tasks have such ports too."""
-        return {(one.published, one.protocol): one for one in self.ports if one.can_be_ingress}
+        return {(port.published, port.protocol): port for port in self.ports if port.can_be_ingress}
 
 
 def standing_of(task: Task, node: Node | None) -> Standing:
@@ -118,7 +118,7 @@ def carries_traffic(node: Node) -> bool:
 def network_problems(view: View) -> list[tuple[str, str]]:
     """Return the name of each working node with each thing that fails in its network."""
     nodes = filter(carries_traffic, view.sorted_nodes())
-    return [(node.name, one) for node in nodes for one in node.description.wire.problems]
+    return [(node.name, problem) for node in nodes for problem in node.description.wire.problems]
 
 
 def endpoint_of(view: View, task: Task) -> TaskEndpoint | None:
@@ -188,13 +188,17 @@ def chosen(endpoints: Iterable[TaskEndpoint]) -> list[TaskEndpoint]:
     rollout that starts first, it has until the stop of that task to begin to listen. Tasks on a
     host that shuts down get connections only while no other task is as fit.
     """
-    fit = [one for one in endpoints if one.standing in PREFERENCE]
-    best = min((one.standing for one in fit), key=PREFERENCE.index, default=None)
-    fit = [one for one in fit if one.standing is best]
+    fit = [endpoint for endpoint in endpoints if endpoint.standing in PREFERENCE]
+    best = min((endpoint.standing for endpoint in fit), key=PREFERENCE.index, default=None)
+    fit = [endpoint for endpoint in fit if endpoint.standing is best]
     first: dict[int | NodeId, int] = {}
-    for one in fit:
-        slot = one.slot or one.node_id
-        first[slot] = min(one.unchecked_from, first.get(slot, one.unchecked_from))
-    ready = [one for one in fit if one.unchecked_from == first[one.slot or one.node_id]]
-    staying = [one for one in ready if not one.is_shutting_down]
-    return sorted(staying or ready, key=lambda one: one.task_id)
+    for endpoint in fit:
+        slot = endpoint.slot or endpoint.node_id
+        first[slot] = min(endpoint.unchecked_from, first.get(slot, endpoint.unchecked_from))
+    ready = [
+        endpoint
+        for endpoint in fit
+        if endpoint.unchecked_from == first[endpoint.slot or endpoint.node_id]
+    ]
+    staying = [endpoint for endpoint in ready if not endpoint.is_shutting_down]
+    return sorted(staying or ready, key=lambda endpoint: endpoint.task_id)

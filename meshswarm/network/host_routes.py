@@ -20,7 +20,7 @@ _WIDEST = 8
 
 def overlap(pool: str, routes: Listing) -> str:
     """Return a sentence if the pool overlaps a route that is not ours; empty if it does not."""
-    found = clash(pool, ((str(_target(one)), one.get("dev", "no device")) for one in routes))
+    found = clash(pool, ((str(_target(route)), route.get("dev", "no device")) for route in routes))
     return found and f"{found}: set `network.pool` to a free range on all nodes"
 
 
@@ -39,7 +39,9 @@ def clash(pool: str, routes: Iterable[tuple[str, str]]) -> str:
 
 def sources_of(routes: Listing) -> Sources:
     """Return the address from which the host sends along each route."""
-    of_device = {one.get("dev"): one["prefsrc"] for one in reversed(routes) if "prefsrc" in one}
+    of_device = {
+        route.get("dev"): route["prefsrc"] for route in reversed(routes) if "prefsrc" in route
+    }
     found = [
         (str(_target(route)), source)
         for route in sorted(routes, key=lambda route: -_target(route).prefixlen)

@@ -55,31 +55,31 @@ def ingresses_of(outlook: Outlook) -> tuple[Ingress, ...]:
     shares_host = outlook.me.wire.is_loopback
     on_host = outlook.routes.tasks.values() if shares_host else outlook.own
     holders = {
-        port: one.service_id
-        for one in on_host
-        for port in one.node_ports
-        if one.standing is not Standing.LOST
+        port: endpoint.service_id
+        for endpoint in on_host
+        for port in endpoint.node_ports
+        if endpoint.standing is not Standing.LOST
     }
     found: list[Ingress] = []
     for key, service_ids in _publishers(outlook).items():
-        service_id = min(service_ids, key=lambda one: _rank(outlook, key, one))
+        service_id = min(service_ids, key=lambda service_id: _rank(outlook, key, service_id))
         holder = holders.get(key)
         is_own_port = shares_host and key[0] in outlook.routes.services[service_id].own_ports
         if holder in (None, service_id) and not is_own_port:
             found.append(_ingress(outlook, key, service_id, is_held=holder is not None))
-    return tuple(sorted(found, key=lambda one: (one.port, one.protocol.value)))
+    return tuple(sorted(found, key=lambda ingress: (ingress.port, ingress.protocol.value)))
 
 
 def dialing_of(outlook: Outlook, *, is_connected: bool) -> Dialing:
     """Return how the node's netserver calls the targets of its published ports."""
     inlets = (
         Inlet(target=target, namespace=inlet[0], port=port.target, versions=inlet[1])
-        for one in outlook.own
-        if (inlet := outlook.containers.get(one.task_id, Inside()).inlet)
-        for key, port in one.ingress_ports.items()
-        for target in _here(outlook, [one], key, LOOPBACK)
+        for endpoint in outlook.own
+        if (inlet := outlook.containers.get(endpoint.task_id, Inside()).inlet)
+        for key, port in endpoint.ingress_ports.items()
+        for target in _here(outlook, [endpoint], key, LOOPBACK)
     )
-    outsiders = {one.wire.address for one in outlook.routes.nodes.values() if not one.number}
+    outsiders = {route.wire.address for route in outlook.routes.nodes.values() if not route.number}
     return Dialing(
         inlets=tuple(inlets),
         substitutes=substitutes_of(outlook.me.number) if is_connected else "",
@@ -108,7 +108,12 @@ def _publishers(outlook: Outlook) -> Mapping[PortKey, set[ServiceId]]:
     found: dict[PortKey, set[ServiceId]] = {}
     for service in outlook.routes.services.values():
         tasks = outlook.endpoints.get(service.id, ())
-        running = (port for one in tasks if one.standing is not Standing.LOST for port in one.ports)
+        running = (
+            port
+            for endpoint in tasks
+            if endpoint.standing is not Standing.LOST
+            for port in endpoint.ports
+        )
         for port in (*service.ports, *running):
             if port.is_ingress:
                 found.setdefault((port.published, port.protocol), set()).add(service.id)
@@ -122,23 +127,27 @@ def _rank(outlook: Outlook, key: PortKey, service_id: ServiceId) -> tuple[bool, 
     """
     service = outlook.routes.services[service_id]
     tasks = [
-        one
-        for one in outlook.endpoints.get(service_id, ())
-        if one.standing is not Standing.LOST and key in one.ingress_ports
+        endpoint
+        for endpoint in outlook.endpoints.get(service_id, ())
+        if endpoint.standing is not Standing.LOST and key in endpoint.ingress_ports
     ]
-    is_here = any(one.node_id == outlook.me.id for one in tasks)
+    is_here = any(endpoint.node_id == outlook.me.id for endpoint in tasks)
     return not is_here, not tasks, service.created_at_ms, service.name
 
 
 def _ingress(outlook: Outlook, key: PortKey, service_id: ServiceId, *, is_held: bool) -> Ingress:
     me, (number, protocol) = outlook.me, key
-    endpoints = [one for one in outlook.endpoints.get(service_id, ()) if key in one.ingress_ports]
-    best = chosen(one for one in endpoints if not _is_refused(outlook, one))
-    near = [one for one in best if one.node_id == me.id]
-    far = [one for one in best if one.node_id != me.id]
-    own = chosen(one for one in endpoints if one.node_id == me.id)
+    endpoints = [
+        endpoint
+        for endpoint in outlook.endpoints.get(service_id, ())
+        if key in endpoint.ingress_ports
+    ]
+    best = chosen(endpoint for endpoint in endpoints if not _is_refused(outlook, endpoint))
+    near = [endpoint for endpoint in best if endpoint.node_id == me.id]
+    far = [endpoint for endpoint in best if endpoint.node_id != me.id]
+    own = chosen(endpoint for endpoint in endpoints if endpoint.node_id == me.id)
     host = node_address(me.wire.pool, me.number) if me.number else LOOPBACK
-    wired = [one for one in far if one.node_id in outlook.peers]
+    wired = [endpoint for endpoint in far if endpoint.node_id in outlook.peers]
     is_closed = _is_private(outlook, key, service_id)
     forward = Forward(
         port=number,
@@ -168,25 +177,25 @@ def _here(
     outlook: Outlook, tasks: Sequence[TaskEndpoint], key: PortKey, host: str
 ) -> Iterator[Target]:
     """Yield where these tasks of this node listen. `host` is an address of the node."""
-    for one in tasks:
-        port = one.ingress_ports[key]
-        host_port = one.host_ports.get(port.inside)
-        if host_port and (one.is_process or not outlook.me.number):
+    for endpoint in tasks:
+        port = endpoint.ingress_ports[key]
+        host_port = endpoint.host_ports.get(port.inside)
+        if host_port and (endpoint.is_process or not outlook.me.number):
             yield host, host_port
-        elif address := outlook.containers.get(one.task_id, Inside()).address:
+        elif address := outlook.containers.get(endpoint.task_id, Inside()).address:
             yield address, port.target
 
 
 def _elsewhere(outlook: Outlook, tasks: Sequence[TaskEndpoint], key: PortKey) -> Iterator[Target]:
     """Yield where these tasks of other nodes are reached: a node once for each of its tasks."""
     me = outlook.me
-    for one in tasks:
-        node, port = outlook.routes.nodes.get(one.node_id), one.ingress_ports[key]
+    for endpoint in tasks:
+        node, port = outlook.routes.nodes.get(endpoint.node_id), endpoint.ingress_ports[key]
         if node is None or (node.wire.is_loopback and not me.wire.is_loopback):
             continue
         if node.id in outlook.peers:
             yield node_address(me.wire.pool, node.number), port.published
         elif node.number:
             yield node.wire.address, port.published
-        elif node.wire.address and port.inside in one.host_ports:
-            yield node.wire.address, one.host_ports[port.inside]
+        elif node.wire.address and port.inside in endpoint.host_ports:
+            yield node.wire.address, endpoint.host_ports[port.inside]

@@ -61,6 +61,6 @@ class LinkHealth:
 def symptoms_of(links: Mapping[NodeId, LinkHealth]) -> Symptoms:
     """Return the report on these links."""
     return Symptoms(
-        unreached=tuple(sorted(key for key, one in links.items() if one.is_unreached)),
-        lossy=tuple(sorted(key for key, one in links.items() if one.is_lossy)),
+        unreached=tuple(sorted(key for key, health in links.items() if health.is_unreached)),
+        lossy=tuple(sorted(key for key, health in links.items() if health.is_lossy)),
     )

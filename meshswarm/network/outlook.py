@@ -44,9 +44,9 @@ class Outlook:
     def heard(self) -> Routes:
         """Return the routes in which no task of a silent node counts as serving."""
         unheard = [
-            ((Table.TASKS, one.task_id), evolve(one, standing=Standing.SILENT))
-            for one in (self.routes.tasks.values() if self.silent else ())
-            if one.node_id in self.silent and one.standing is Standing.SERVING
+            ((Table.TASKS, endpoint.task_id), evolve(endpoint, standing=Standing.SILENT))
+            for endpoint in (self.routes.tasks.values() if self.silent else ())
+            if endpoint.node_id in self.silent and endpoint.standing is Standing.SERVING
         ]
         return self.routes.changed(self.routes.index, unheard) if unheard else self.routes
 
@@ -62,14 +62,16 @@ class Outlook:
     @cached_property
     def own(self) -> Sequence[TaskEndpoint]:
         """Return the endpoints on this node."""
-        return [one for one in self.routes.tasks.values() if one.node_id == self.me.id]
+        return [
+            endpoint for endpoint in self.routes.tasks.values() if endpoint.node_id == self.me.id
+        ]
 
     @cached_property
     def networks(self) -> Sequence[Network]:
         """Return the networks in which tasks or standbys of this node have addresses, by name."""
-        names = {name for one in self.own for name in one.addresses if self.me.number}
+        names = {name for endpoint in self.own for name in endpoint.addresses if self.me.number}
         streams = self.routes.volume_sets.values() if self.me.number else ()
-        names |= {one.network for one in streams if self.me.id in one.addresses}
+        names |= {route.network for route in streams if self.me.id in route.addresses}
         return [
             self.routes.networks[name] for name in sorted(names) if name in self.routes.networks
         ]
@@ -79,9 +81,9 @@ class Outlook:
         """Return the endpoints in each of `networks`."""
         found: dict[str, list[TaskEndpoint]] = {network.name: [] for network in self.networks}
         for endpoints in self.endpoints.values():
-            for one in endpoints:
-                for name in one.addresses.keys() & found.keys():
-                    found[name].append(one)
+            for endpoint in endpoints:
+                for name in endpoint.addresses.keys() & found.keys():
+                    found[name].append(endpoint)
         return found
 
     @cached_property
@@ -96,21 +98,28 @@ class Outlook:
         """Return the addresses of the tasks that still accept or refuse a connection, and of their
         nodes. A handshake with one of them may be under way."""
         mute = (Standing.WAITING, Standing.SILENT, Standing.LOST)
-        found = {one.address for one in self.containers.values()}
-        for one in self.heard.tasks.values():
-            node = self.routes.nodes.get(one.node_id)
-            runs = one.node_id != self.me.id or one.is_process or one.task_id in self.containers
-            runs &= one.node_id not in self.silent
-            if node and not node.is_down and runs and one.standing not in mute:
-                found |= {*one.addresses.values(), node_address(self.me.wire.pool, node.number)}
+        found = {inside.address for inside in self.containers.values()}
+        for endpoint in self.heard.tasks.values():
+            node = self.routes.nodes.get(endpoint.node_id)
+            runs = (
+                endpoint.node_id != self.me.id
+                or endpoint.is_process
+                or endpoint.task_id in self.containers
+            )
+            runs &= endpoint.node_id not in self.silent
+            if node and not node.is_down and runs and endpoint.standing not in mute:
+                found |= {
+                    *endpoint.addresses.values(),
+                    node_address(self.me.wire.pool, node.number),
+                }
         return frozenset(found)
 
     @cached_property
     def held(self) -> frozenset[ServiceId]:
         """Return the services whose new connections wait for the end of a move."""
-        names = {one.held for one in self.routes.volume_sets.values() if one.held}
+        names = {route.held for route in self.routes.volume_sets.values() if route.held}
         services = self.routes.services.values() if names else ()
-        return frozenset(one.id for one in services if one.name in names)
+        return frozenset(route.id for route in services if route.name in names)
 
     @cached_property
     def all_are_wired(self) -> bool:
@@ -122,7 +131,11 @@ class Outlook:
 
     def in_network(self, service_id: ServiceId, network: Network) -> list[TaskEndpoint]:
         """Return the service's endpoints that have an address in the network."""
-        return [one for one in self.endpoints.get(service_id, ()) if network.name in one.addresses]
+        return [
+            endpoint
+            for endpoint in self.endpoints.get(service_id, ())
+            if network.name in endpoint.addresses
+        ]
 
     def is_encrypted(self, peer: NodeRoute) -> bool:
         """Return whether the traffic to this node goes through WireGuard."""

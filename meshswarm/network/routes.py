@@ -153,7 +153,7 @@ class Routes:
 
     def changed(self, index: Index, changes: Iterable[tuple[Key, Route | None]]) -> Routes:
         """Return the routes after these changes. None removes a route."""
-        tables: dict[str, Any] = {one.value: getattr(self, one.value).mutate() for one in KINDS}
+        tables: dict[str, Any] = {kind.value: getattr(self, kind.value).mutate() for kind in KINDS}
         for (table, key), route in changes:
             if route is None:
                 tables[table.value].pop(key, None)
@@ -253,7 +253,9 @@ def held_by(view: View, service: Service) -> tuple[ServiceId, ...]:
     if not is_replaced(view, service):
         return ()
     concerned = sorted({service.id, *clients_of(view, service)})
-    return tuple(one for one in concerned if is_routed(view.services[one].spec))
+    return tuple(
+        service_id for service_id in concerned if is_routed(view.services[service_id].spec)
+    )
 
 
 def encode_change(key: Key, route: Route | None) -> bytes:

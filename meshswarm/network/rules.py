@@ -80,7 +80,7 @@ def balancing_of(outlook: Outlook, networks: Iterable[str]) -> Balancing:
         for service_id, virtual in sorted(network.services.items()):
             if virtual:
                 tasks = chosen(outlook.in_network(service_id, network))
-                targets[virtual] = tuple(one.addresses[name] for one in tasks)
+                targets[virtual] = tuple(endpoint.addresses[name] for endpoint in tasks)
                 is_due = not tasks and _is_about_to_start(outlook, service_id)
                 held += [virtual] if is_due or service_id in outlook.held else []
     return Balancing(targets=targets, lost=tuple(lost), held=tuple(held))
@@ -90,9 +90,9 @@ def _is_about_to_start(outlook: Outlook, service_id: ServiceId) -> bool:
     """Return whether requests of other services wait for a task that has its node already. An entry
     may pass them on before this node knows that the task runs."""
     route = outlook.routes.services.get(service_id)
-    is_awaited = route is not None and any(one != service_id for one in route.holds)
+    is_awaited = route is not None and any(other != service_id for other in route.holds)
     tasks = outlook.endpoints.get(service_id, ())
-    return is_awaited and any(one.standing is Standing.WAITING for one in tasks)
+    return is_awaited and any(endpoint.standing is Standing.WAITING for endpoint in tasks)
 
 
 def container_rules(balancing: Balancing, *, has_outpost: bool = False) -> str:
@@ -139,7 +139,9 @@ def bridge_rules(outlook: Outlook) -> str:
     if ENTRY not in outlook.members:
         return ""
     subnet = outlook.routes.networks[ENTRY].subnet
-    open_to_all = [gateway_of(subnet, one.number) for one in (outlook.me, *outlook.peers.values())]
+    open_to_all = [
+        gateway_of(subnet, route.number) for route in (outlook.me, *outlook.peers.values())
+    ]
     stacks: dict[str | None, list[str]] = {}
     for task in outlook.members[ENTRY]:
         if service := outlook.routes.services.get(task.service_id):
@@ -158,7 +160,7 @@ def bridge_rules(outlook: Outlook) -> str:
 
 def host_rules(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources = ()) -> str:
     """Return the rules of a host that publishes these ports."""
-    waiting = [one.port for one in ingresses if one.waits]
+    waiting = [ingress.port for ingress in ingresses if ingress.waits]
     return _table(
         *_sets(outlook, ingresses),
         *_ports(outlook, ingresses, sources),
@@ -182,13 +184,13 @@ def _holding(match: str, values: Sequence[object], *hooks: str) -> Iterator[str]
 def _sets(outlook: Outlook, ingresses: Sequence[Ingress]) -> Iterator[str]:
     me, peers = outlook.me, outlook.peers.values()
     at = {node.id: node_address(me.wire.pool, node.number) for node in (me, *peers)}
-    used = {address for one in ingresses for address, _ in one.targets}
+    used = {address for ingress in ingresses for address, _ in ingress.targets}
     unkeyed = (peer for peer in peers if not outlook.is_encrypted(peer))
     plain = (peer.wire.address for peer in unkeyed if not outlook.refuses(peer))
     processes = (
-        f"{one.protocol.value} . {port}"
-        for one in ingresses
-        for address, port in one.arriving
+        f"{ingress.protocol.value} . {port}"
+        for ingress in ingresses
+        for address, port in ingress.arriving
         if address == at[me.id]
     )
     yield _set("hosts", "ipv4_addr", (node.wire.address for node in (me, *peers)))
@@ -196,7 +198,9 @@ def _sets(outlook: Outlook, ingresses: Sequence[Ingress]) -> Iterator[str]:
     yield _set("lost", "ipv4_addr", {at[peer.id] for peer in peers if peer.is_down} - used)
     yield _set("processes", "inet_proto . inet_service", processes)
     yield _set("unserved", "inet_service", (str(p.port) for p in ingresses if _is_unserved(p)))
-    taken = (f"{one.protocol.value} . {one.port}" for one in ingresses if one.arriving)
+    taken = (
+        f"{ingress.protocol.value} . {ingress.port}" for ingress in ingresses if ingress.arriving
+    )
     yield _set("arriving", "inet_proto . inet_service", taken)
     marks = (f"{mac_of(at[peer.id])} : {MARK + peer.number:#x}" for peer in peers)
     yield _set("senders", "ether_addr : mark", marks)
@@ -219,14 +223,14 @@ def _ports(outlook: Outlook, ingresses: Sequence[Ingress], sources: Sources) -> 
     own = node_address(pool, outlook.me.number)
     maps: dict[str, list[str]] = {"called": [], "passed": []}
     names: dict[tuple[str, ...], str] = {}
-    for one in ingresses:
-        chains = {"passed": _spread(one, one.arriving, own, sources)}
-        if one.targets != ((own, one.port),):  # else a process listens on the port itself
-            spread = _spread(one, one.targets, own, sources)
-            chains["called"] = [_ADMIT, *_neighbours(pool, one), *spread]
+    for ingress in ingresses:
+        chains = {"passed": _spread(ingress, ingress.arriving, own, sources)}
+        if ingress.targets != ((own, ingress.port),):  # else a process listens on the port itself
+            spread = _spread(ingress, ingress.targets, own, sources)
+            chains["called"] = [_ADMIT, *_neighbours(pool, ingress), *spread]
         for kind, rules in chains.items():
-            name = names.setdefault(tuple(rules), f"{kind}_{one.protocol.value}_{one.port}")
-            maps[kind].append(f"{one.protocol.value} . {one.port} : goto {name}")
+            name = names.setdefault(tuple(rules), f"{kind}_{ingress.protocol.value}_{ingress.port}")
+            maps[kind].append(f"{ingress.protocol.value} . {ingress.port} : goto {name}")
     yield from (_chain(name, *rules) for rules, name in names.items())
     for kind, elements in maps.items():
         yield _set(kind, "inet_proto . inet_service : verdict", elements)
@@ -322,8 +326,12 @@ def _trials(outlook: Outlook) -> Iterator[str]:
 
     Older engines let an internal network reach the host's own ports, where production may listen.
     """
-    networks = (one for _, one in sorted(outlook.routes.networks.items()) if one.internal)
-    if bridges := [f'"{bridge_of(one)}"' for one in networks if TRIAL_NETWORK.fullmatch(one.name)]:
+    networks = (
+        network for _, network in sorted(outlook.routes.networks.items()) if network.internal
+    )
+    if bridges := [
+        f'"{bridge_of(network)}"' for network in networks if TRIAL_NETWORK.fullmatch(network.name)
+    ]:
         to_host = f"iifname {_listed(bridges)} ct state new fib daddr type local {_TRANSPORT}"
         rule = f"{to_host} th dport != {_listed((53, DNS_PORT))} drop"
         yield _chain("guard_trials", _hook("filter", "prerouting", -160), rule)

@@ -54,8 +54,10 @@ def endpoint_reports(view: View, service_id: ServiceId) -> list[EndpointReport]:
 
 def _reports(view: View, tasks: Iterable[Task]) -> list[EndpointReport]:
     endpoints = [one for task in tasks if (one := _balanced(view, task))]
-    served = {one.task_id for one in chosen(endpoints)}
-    return [_report(view, one, gets_traffic=one.task_id in served) for one in endpoints]
+    served = {endpoint.task_id for endpoint in chosen(endpoints)}
+    return [
+        _report(view, endpoint, gets_traffic=endpoint.task_id in served) for endpoint in endpoints
+    ]
 
 
 def _balanced(view: View, task: Task) -> TaskEndpoint | None:
@@ -107,11 +109,13 @@ def traffic_sentences(view: View, service: Service) -> Iterator[str]:
         return
     if ways:
         yield f"{service.spec.name} is reached {'; '.join(ways)}"
-    if not any(one.gets_traffic for one in reports):
+    if not any(endpoint_report.gets_traffic for endpoint_report in reports):
         yield "no task gets traffic, so new connections fail"
     alike: dict[tuple[bool, str], list[str]] = {}
-    for one in sorted(reports, key=lambda one: not one.gets_traffic):
-        alike.setdefault((one.gets_traffic, one.message), []).append(f"{one.name} on {one.node}")
+    for report in sorted(reports, key=lambda endpoint_report: not endpoint_report.gets_traffic):
+        alike.setdefault((report.gets_traffic, report.message), []).append(
+            f"{report.name} on {report.node}"
+        )
     for (gets_traffic, message), names in alike.items():
         what = "traffic" if gets_traffic else "no traffic"
         named = first_few(list(dict.fromkeys(names)), MAX_NAMED)  # a slot can have two tasks
@@ -121,13 +125,14 @@ def traffic_sentences(view: View, service: Service) -> Iterator[str]:
 def _current_reports(view: View, service_id: ServiceId) -> list[EndpointReport]:
     """Return the reports without those on lost tasks whose place another task has taken."""
     reports = endpoint_reports(view, service_id)
-    present = {one.name for one in reports if one.standing is not Standing.LOST}
+    present = {report.name for report in reports if report.standing is not Standing.LOST}
     by_age = sorted(view.tasks_of(service_id), key=lambda task: (task.created_at_ms, task.is_live))
     newest = set({task.slot or task.node_id: task.id for task in by_age}.values())
     return [
-        one
-        for one in reports
-        if one.standing is not Standing.LOST or (one.task_id in newest and one.name not in present)
+        report
+        for report in reports
+        if report.standing is not Standing.LOST
+        or (report.task_id in newest and report.name not in present)
     ]
 
 
@@ -174,8 +179,8 @@ def traffic_changes(
         yield from sorted(_differences(before, after, ids), key=_order)
 
 
-def _order(one: EndpointReport) -> tuple[bool, int, str, TaskId]:
-    return not one.gets_traffic, len(one.name), one.name, one.task_id
+def _order(report: EndpointReport) -> tuple[bool, int, str, TaskId]:
+    return not report.gets_traffic, len(report.name), report.name, report.task_id
 
 
 def _works(view: View, node_id: NodeId) -> bool:
@@ -198,13 +203,17 @@ def _concerned(view: View, service_id: ServiceId, touched: set[TaskId]) -> set[T
 
 def _differences(before: View, after: View, ids: Collection[TaskId]) -> Iterator[EndpointReport]:
     old, new = (
-        _reports(view, (view.tasks[one] for one in ids if one in view.tasks))
+        _reports(view, (view.tasks[task_id] for task_id in ids if task_id in view.tasks))
         for view in (before, after)
     )
-    served = {one.task_id: one for one in old if one.gets_traffic}
-    for one in new:
-        if one.gets_traffic != (served.pop(one.task_id, None) is not None):
-            yield one
+    served = {
+        endpoint_report.task_id: endpoint_report
+        for endpoint_report in old
+        if endpoint_report.gets_traffic
+    }
+    for report in new:
+        if report.gets_traffic != (served.pop(report.task_id, None) is not None):
+            yield report
     ended = Standing.ENDED
-    for one in served.values():
-        yield evolve(one, standing=ended, gets_traffic=False, message=_REASONS[ended])
+    for report in served.values():
+        yield evolve(report, standing=ended, gets_traffic=False, message=_REASONS[ended])

@@ -15,7 +15,12 @@ from meshswarm.network.served import Asker, Name, Zone
 
 def zones_of(outlook: Outlook) -> dict[str, Zone]:
     """Return the names in all networks of all tasks that may ask this node."""
-    names = {name for tasks in outlook.members.values() for one in tasks for name in one.addresses}
+    names = {
+        name
+        for tasks in outlook.members.values()
+        for endpoint in tasks
+        for name in endpoint.addresses
+    }
     networks = outlook.routes.networks
     return {name: _zone_of(outlook, networks[name]) for name in sorted(names) if name in networks}
 
@@ -26,24 +31,24 @@ def _zone_of(outlook: Outlook, network: Network) -> Zone:
     pointers: dict[str, str] = {}
     containers: dict[str, list[TaskEndpoint]] = {}
     routes = (outlook.routes.services.get(service_id) for service_id in sorted(network.services))
-    services = [one for one in routes if one is not None]
+    services = [route for route in routes if route is not None]
     may_have = _name_rule(services)
     for service in services:
         tasks = outlook.in_network(service.id, network)
-        tasks = [one for one in tasks if one.standing is not Standing.LOST]
+        tasks = [task for task in tasks if task.standing is not Standing.LOST]
         own = {text.lower().rstrip("."): name for text, name in _names(service, network, tasks)}
         for text, name in own.items():
             if may_have(service, text):
                 names[text] = _merged(names[text], name) if text in names else name
-        for one in tasks if network.name != ENTRY else ():
-            for text in {f"{x}{end}".lower() for x in one.names for end in _endings(service)}:
+        for endpoint in tasks if network.name != ENTRY else ():
+            for text in {f"{x}{end}".lower() for x in endpoint.names for end in _endings(service)}:
                 if may_have(service, text):
-                    containers.setdefault(text, []).append(one)
-        pointers |= {one.addresses[network.name]: _task_name(service, one) for one in tasks}
+                    containers.setdefault(text, []).append(endpoint)
+        pointers |= {task.addresses[network.name]: _task_name(service, task) for task in tasks}
         if virtual := network.services[service.id]:
             pointers[virtual] = service.name
     for text, some in containers.items():
-        found = tuple(one.addresses[network.name] for one in chosen(some) or some)
+        found = tuple(endpoint.addresses[network.name] for endpoint in chosen(some) or some)
         names.setdefault(text, Name(tasks=found))
     return Zone(subnet=network.subnet, internal=network.internal, names=names, pointers=pointers)
 
@@ -54,8 +59,8 @@ def _name_rule(services: Sequence[ServiceRoute]) -> Callable[[ServiceRoute, str]
     A task asks for `NAME.STACK` before `NAME`. So names that end in a stack are kept for that
     stack, and so are the full names of its services.
     """
-    stacks = {one.stack.lower() for one in services if one.stack}
-    full = {one.name.lower(): one.stack.lower() for one in services if one.stack}
+    stacks = {route.stack.lower() for route in services if route.stack}
+    full = {route.name.lower(): route.stack.lower() for route in services if route.stack}
 
     def may_have(service: ServiceRoute, text: str) -> bool:
         endings = (text[at + 1 :] for at, sign in enumerate(text) if sign == ".")
@@ -77,7 +82,7 @@ def _names(
     """Yield all names of a service and of its replicas."""
 
     def addresses(some: Sequence[TaskEndpoint]) -> tuple[str, ...]:
-        return tuple(one.addresses[network.name] for one in some)
+        return tuple(endpoint.addresses[network.name] for endpoint in some)
 
     virtual = network.services[service.id] if service.endpoint_mode is EndpointMode.VIP else ""
     each = Name(tasks=addresses(chosen(tasks)))
@@ -92,12 +97,12 @@ def _names(
             yield f"{text}{ending}", whole
             yield f"tasks.{text}{ending}", each
     replicas: dict[str, list[TaskEndpoint]] = {}
-    for one in tasks:
-        replicas.setdefault(_task_name(service, one), []).append(one)
+    for endpoint in tasks:
+        replicas.setdefault(_task_name(service, endpoint), []).append(endpoint)
     for text, some in replicas.items():
         replica, slot = Name(tasks=addresses(chosen(some) or some)), some[0].slot
-        texts = [text, *(f"{one}.{slot}" for one in (service.name, service.short_name) if slot)]
-        yield from ((f"{one}{ending}", replica) for one in texts for ending in endings)
+        texts = [text, *(f"{name}.{slot}" for name in (service.name, service.short_name) if slot)]
+        yield from ((f"{text}{ending}", replica) for text in texts for ending in endings)
 
 
 def _task_name(service: ServiceRoute, task: TaskEndpoint) -> str:
@@ -120,10 +125,10 @@ def _merged(one: Name, other: Name) -> Name:
 def own_names_of(outlook: Outlook) -> dict[str, tuple[str, ...]]:
     """Return the names and aliases of each stack's services, without the numbers of replicas."""
     names: dict[str, set[str]] = {}
-    for one in outlook.routes.services.values():
-        if one.stack and outlook.members:
-            own = (one.short_name, one.name, *chain(*one.aliases.values()))
-            names.setdefault(one.stack, set()).update(map(str.lower, own))
+    for route in outlook.routes.services.values():
+        if route.stack and outlook.members:
+            own = (route.short_name, route.name, *chain(*route.aliases.values()))
+            names.setdefault(route.stack, set()).update(map(str.lower, own))
     return {stack: tuple(sorted(some)) for stack, some in names.items()}
 
 
@@ -132,25 +137,27 @@ def askers_of(outlook: Outlook) -> dict[str, Asker]:
     their own resolver is down."""
     found: dict[str, Asker] = {}
     for network, members in outlook.members.items():
-        for one in members:
-            service = outlook.routes.services.get(one.service_id)
-            inside = outlook.containers.get(one.task_id)
+        for member in members:
+            service = outlook.routes.services.get(member.service_id)
+            inside = outlook.containers.get(member.task_id)
             asker = Asker(
-                addresses=dict(sorted(one.addresses.items(), key=lambda x: (x[0] == ENTRY, x[0]))),
+                addresses=dict(
+                    sorted(member.addresses.items(), key=lambda x: (x[0] == ENTRY, x[0]))
+                ),
                 stack=(service.stack or "") if service else "",
                 is_balanced=inside is None or inside.is_balanced,
-                is_waiting=inside is None and one.node_id == outlook.me.id,
-                is_open=one.is_open,
-                has_local_names=bool(service and service.aliases.keys() - one.addresses.keys()),
+                is_waiting=inside is None and member.node_id == outlook.me.id,
+                is_open=member.is_open,
+                has_local_names=bool(service and service.aliases.keys() - member.addresses.keys()),
                 # The host asks for the task, so the task's loopback becomes its address.
                 name_servers=tuple(
-                    one.addresses[network] if server.startswith("127.") else server
-                    for server in one.name_servers
+                    member.addresses[network] if server.startswith("127.") else server
+                    for server in member.name_servers
                 ),
             )
             if inside is not None and inside.is_walled:
                 asker = asker.walled(inside.outpost)
-            found[one.addresses[network]] = asker
+            found[member.addresses[network]] = asker
     return found
 
 

@@ -131,9 +131,15 @@ def _add_compose_projects(agent: Agent) -> None:
         routes = agent.traffic.stream.routes if agent.traffic else None
         if agent.manager is None or (agent.traffic and routes is None):
             return None
-        busy = (one.assignment for one in agent.records.values() if one.is_wanted or one.runs)
-        is_routed = routes and any(one.stack == name for one in routes.services.values())
-        return bool(is_routed) or any(one and one.task.stack == name for one in busy)
+        busy = (
+            record.assignment
+            for record in agent.records.values()
+            if record.is_wanted or record.runs
+        )
+        is_routed = routes and any(route.stack == name for route in routes.services.values())
+        return bool(is_routed) or any(
+            assignment and assignment.task.stack == name for assignment in busy
+        )
 
     engine = ProjectEngine(agent.settings.docker_host, agent.identity.node_id, look_at)
     handovers = agent.data_dir / "handovers.cbor"

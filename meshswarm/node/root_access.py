@@ -39,18 +39,20 @@ def own_changes(view: View, node: KeyPair) -> Iterator[PutClientKey | RemoveMemb
     if me is None or not _is_manager(me) or key.id in view.members:
         return
     name = ROOT_PREFIX + me.name
-    yield from (RemoveMember(member_id=one.id) for one in _roots(view) if one.name == name)
+    yield from (RemoveMember(member_id=member.id) for member in _roots(view) if member.name == name)
     yield PutClientKey(name=name, public_key=key.public)
 
 
 def revocations(view: View) -> list[RemoveMember]:
     """Return the commands that revoke the keys of nodes that are no longer managers."""
-    names = {ROOT_PREFIX + one.name for one in view.members.values() if _is_manager(one)}
-    return [RemoveMember(member_id=one.id) for one in _roots(view) if one.name not in names]
+    names = {ROOT_PREFIX + member.name for member in view.members.values() if _is_manager(member)}
+    return [
+        RemoveMember(member_id=member.id) for member in _roots(view) if member.name not in names
+    ]
 
 
 def _roots(view: View) -> list[Member]:
-    return [one for one in view.members.values() if one.is_root and not one.is_removed]
+    return [member for member in view.members.values() if member.is_root and not member.is_removed]
 
 
 def _is_manager(member: Member) -> bool:

@@ -192,8 +192,8 @@ def managers_in(roster: Roster) -> list[Peer]:
     """Return the managers of the roster as peers."""
     role = PeerRole.MANAGER
     return [
-        Peer(name=one.name, role=role, public_key=one.public_key, address=one.address)
-        for one in roster.managers
+        Peer(name=manager.name, role=role, public_key=manager.public_key, address=manager.address)
+        for manager in roster.managers
     ]
 
 

@@ -389,9 +389,9 @@ def _node(node: Node, event: str, at_ms: int, message: str = "") -> Event:
 
 def node_past(node: Node) -> Iterator[Event]:
     """Yield the node's recorded events, earlier times when it went down, and its state."""
-    recorded = {(one.event, one.at_ms) for one in node.events}
-    for one in node.events:
-        yield _node(node, one.event, one.at_ms, one.message)
+    recorded = {(node_event.event, node_event.at_ms) for node_event in node.events}
+    for event in node.events:
+        yield _node(node, event.event, event.at_ms, event.message)
     for at_ms in node.downs_ms:
         if (NodeState.DOWN.value, at_ms) not in recorded and at_ms != node.since_ms:
             yield _node(node, NodeState.DOWN.value, at_ms)
@@ -409,8 +409,8 @@ def _node_changes(known: Node | None, node: Node, now_ms: int) -> Iterator[Event
         yield _node(node, event, node.since_ms or now_ms, node.message)
     if known.incarnation != node.incarnation:
         yield _node(node, "restarted", now_ms)
-    for one in node.events:
-        is_news = one.event in (
+    for node_event in node.events:
+        is_news = node_event.event in (
             DISK_LOW,
             DISK_OK,
             LEADER,
@@ -419,12 +419,14 @@ def _node_changes(known: Node | None, node: Node, now_ms: int) -> Iterator[Event
             UNHEALTHY_EVENT,
             WELL,
         )
-        if (is_news or one.event == CLOCK_SET) and one not in known.events:
-            yield _node(node, one.event, one.at_ms, one.message)
+        if (is_news or node_event.event == CLOCK_SET) and node_event not in known.events:
+            yield _node(node, node_event.event, node_event.at_ms, node_event.message)
     if known.availability is not node.availability:
         yield _node(node, f"availability {node.availability.value}", now_ms)
     had, has = known.description.wire.problems, node.description.wire.problems
-    yield from (_node(node, "network problem", now_ms, one) for one in has if one not in had)
+    yield from (
+        _node(node, "network problem", now_ms, problem) for problem in has if problem not in had
+    )
     if had and not has:
         yield _node(node, "network works", now_ms)
     if known.labels != node.labels:

@@ -42,15 +42,15 @@ def pool_events(before: View | None, view: View) -> Iterator[dict[str, Any]]:
     """Yield the fields of each event that a pool has recorded since `before`."""
     for pool in view.node_pools.values():
         known = None if before is None else before.node_pools.get(pool.name)
-        for one in pool.events:
-            if known is None or one not in known.events:
+        for event in pool.events:
+            if known is None or event not in known.events:
                 yield {
-                    "at_ms": one.at_ms,
+                    "at_ms": event.at_ms,
                     "kind": "pool",
-                    "name": one.node or pool.name,
-                    "event": one.event,
-                    "node": one.node or None,
-                    "message": one.message,
+                    "name": event.node or pool.name,
+                    "event": event.event,
+                    "node": event.node or None,
+                    "message": event.message,
                     "id": pool.name,
                 }
 
@@ -83,7 +83,7 @@ def git_events(before: View, view: View) -> Iterator[dict[str, Any]]:
             yield _git_fields(old, GitEvent(event="removed", at_ms=view.clock_ms))
     rows: list[GitSource | GitStack] = [*view.git_sources.values(), *view.git_stacks.values()]
     for row in rows:
-        yield from (_git_fields(row, one) for one in row.events if one.index > before.index)
+        yield from (_git_fields(row, event) for event in row.events if event.index > before.index)
 
 
 def _git_fields(row: GitSource | GitStack, event: GitEvent) -> dict[str, Any]:

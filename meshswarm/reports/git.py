@@ -57,7 +57,9 @@ class Remark:
         """
         quoted = [f"  | {line}" for line in reason_lines(self.reason)]
         if more and len(quoted) > BRIEF_LINES + 1:
-            details = [one for one in quoted[1:] if not one.startswith(("  | at: ", "  | hint: "))]
+            details = [
+                line for line in quoted[1:] if not line.startswith(("  | at: ", "  | hint: "))
+            ]
             quoted[1:] = [f"  … more lines: {more}", *details[1 - BRIEF_LINES :]]
         return [self.text, *quoted, *(f" hint: {self.hint}".split("\n") if self.hint else [])]
 
@@ -216,7 +218,7 @@ def stack_remarks(
             remark = evolve(remark, reason=reason, hint=hint)
         found.append(remark)
     is_intended = bool(stack.held_by) or not is_followed(view, source)
-    changes = {part: one for part, one in stack.drift.items() if one.by != stack.held_by}
+    changes = {part: drift for part, drift in stack.drift.items() if drift.by != stack.held_by}
     for part, drift in sorted(changes.items())[:NAMED_DRIFT]:
         text = f"{drift_line(part, drift)} {age(drift.at_ms, now_ms)} ago"
         found.append(Remark(text, is_trouble=not is_intended))
@@ -242,15 +244,15 @@ def explained(view: View, stack: GitStack, now_ms: int) -> Iterator[str]:
     if _lacks_an_image(view, stack):
         hint = f"to build them again: {force_command(stack)}"
         yield from Remark("no node that is up has the images of this commit", hint).lines()
-    yield from (f"warning: {reason_line(one)}" for one in stack.warnings)
+    yield from (f"warning: {reason_line(warning)}" for warning in stack.warnings)
 
 
 def _lacks_an_image(view: View, stack: GitStack) -> bool:
     """Return whether a service is down because no node has its image, as after a restore."""
     for service in view.services_of(stack.name):
         statuses = [task.status for task in view.tasks_of(service.id)]
-        is_down = all(one.state is not TaskState.RUNNING for one in statuses)
-        if is_down and any(ON_NO_NODE in one.message for one in statuses):
+        is_down = all(status.state is not TaskState.RUNNING for status in statuses)
+        if is_down and any(ON_NO_NODE in status.message for status in statuses):
             return True
     return False
 
@@ -258,10 +260,12 @@ def _lacks_an_image(view: View, stack: GitStack) -> bool:
 def troubles(view: View, now_ms: int) -> Iterator[tuple[str, Remark]]:
     """Yield the name and the first trouble of each source and stack that has one."""
     for name, source in sorted(view.git_sources.items()):
-        for one in source_remarks(view, source, now_ms):
-            if one.is_trouble:
-                yield name, Remark(one.summary, f"meshswarm git inspect {name}", is_trouble=True)
+        for remark in source_remarks(view, source, now_ms):
+            if remark.is_trouble:
+                yield name, Remark(remark.summary, f"meshswarm git inspect {name}", is_trouble=True)
     for name, stack in sorted(view.git_stacks.items()):
-        if found := [one.summary for one in stack_remarks(view, stack, now_ms) if one.is_trouble]:
+        if found := [
+            remark.summary for remark in stack_remarks(view, stack, now_ms) if remark.is_trouble
+        ]:
             text = f"stack {name} differs from git: {found[0]}"
             yield name, Remark(text, f"meshswarm why {name}", is_trouble=True)

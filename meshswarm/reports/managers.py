@@ -59,7 +59,9 @@ def votes_of(answers: Iterable[Answer]) -> Votes:
 
 def may_elect(answers: Sequence[Answer]) -> bool:
     """Return whether no leader has answered, but enough managers to elect one."""
-    able = sum(one.status is not None and one.status.raft_state != LOCKED for one in answers)
+    able = sum(
+        answer.status is not None and answer.status.raft_state != LOCKED for answer in answers
+    )
     return leader_of(answers) is None and 2 * able > len(answers)
 
 
@@ -98,13 +100,14 @@ def without_leader(answers: Sequence[Answer]) -> tuple[str, str]:
 
 def fenced_sentences(answers: Sequence[Answer]) -> list[str]:
     """Return what each manager's node has stopped for lack of a majority, and what helps."""
-    missing = listed([one.name for one in answers if one.status is None], " or ")
+    missing = listed([answer.name for answer in answers if answer.status is None], " or ")
     way = f"`systemctl start meshswarm` on {missing}" if missing else "a link between the managers"
     return [
-        f"{one.name} has stopped {listed(one.status.fenced, most=5)}, since another node might "
+        f"{answer.name} has stopped {listed(answer.status.fenced, most=5)}, "
+        "since another node might "
         f"have taken over; {way} brings it back"
-        for one in answers
-        if one.status is not None and one.status.fenced and one.status.leader is None
+        for answer in answers
+        if answer.status is not None and answer.status.fenced and answer.status.leader is None
     ]
 
 

@@ -50,7 +50,9 @@ class Overlay:
         nodes = view.servers()
         self.wired = [node for node in nodes if node.is_wired]
         self.encrypting = [node for node in self.wired if node.description.wire.public_key]
-        self.is_on_one_host = bool(nodes) and all(one.description.wire.is_loopback for one in nodes)
+        self.is_on_one_host = bool(nodes) and all(
+            node.description.wire.is_loopback for node in nodes
+        )
         self._is_full = sum(node.number > 0 for node in nodes) >= MAX_WIRED_NODES
 
     @property
@@ -103,7 +105,7 @@ class Overlay:
     def troubles(self, node: Node) -> list[str]:
         """Return the node's obstacle and problems. Those of a node that is down are outdated."""
         found = (self.refusal(node) or self.obstacle(node), *node.description.wire.problems)
-        return [] if node.state is NodeState.DOWN else [one for one in found if one]
+        return [] if node.state is NodeState.DOWN else [path for path in found if path]
 
     def why_local(self, name: str, users: Users) -> str:
         """Return why the network does not span hosts, and what helps; empty if it does."""
@@ -142,7 +144,7 @@ def users_by_network(view: View) -> dict[str, list[tuple[Service, NetworkUse]]]:
 def stop_command(users: Users) -> str:
     """Return the commands that stop all these services. A global service cannot be scaled."""
     specs = [service.spec for service, _ in users]
-    scaled = " ".join(f"{one.name}=0" for one in specs if not one.mode.is_global)
-    removed = " ".join(one.name for one in specs if one.mode.is_global)
+    scaled = " ".join(f"{spec.name}=0" for spec in specs if not spec.mode.is_global)
+    removed = " ".join(spec.name for spec in specs if spec.mode.is_global)
     steps = (("scale", scaled), ("rm", removed))
     return " && ".join(f"meshswarm service {verb} {names}" for verb, names in steps if names)

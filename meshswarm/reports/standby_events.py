@@ -45,23 +45,25 @@ def group_changes(before: View, view: View, row: VolumeGroup) -> Iterator[tuple[
 def _copy_changes(
     view: View, known: VolumeGroup, row: VolumeGroup
 ) -> Iterator[tuple[int, str, str]]:
-    for one in (one for one in row.standbys if not is_lost(view, one.node_id)):
-        was = known.standby(one.node_id)
-        if was is None or (was.state, was.obstacle) != (one.state, one.obstacle):
-            whole = "synchronous" if row.policy.streams else one.state.value
+    for standby in (standby for standby in row.standbys if not is_lost(view, standby.node_id)):
+        was = known.standby(standby.node_id)
+        if was is None or (was.state, was.obstacle) != (standby.state, standby.obstacle):
+            whole = "synchronous" if row.policy.streams else standby.state.value
             word = {CopyState.COPYING: "begun", CopyState.WHOLE: whole}.get(
-                one.state, one.state.value
+                standby.state, standby.state.value
             )
-            at_ms = view.clock_ms if was and was.state is one.state else one.since_ms
-            copy = f"the copy of {row.title} on {name_of(view, one.node_id)}"
-            said = ": ".join(filter(None, (f"{copy} {copy_state(view, row, one)}", one.obstacle)))
-            yield at_ms, f"copy {'stuck' if one.obstacle else word}", said
+            at_ms = view.clock_ms if was and was.state is standby.state else standby.since_ms
+            copy = f"the copy of {row.title} on {name_of(view, standby.node_id)}"
+            said = ": ".join(
+                filter(None, (f"{copy} {copy_state(view, row, standby)}", standby.obstacle))
+            )
+            yield at_ms, f"copy {'stuck' if standby.obstacle else word}", said
 
 
 def _switch_changes(
     view: View, known: VolumeGroup, row: VolumeGroup
 ) -> Iterator[tuple[int, str, str]]:
-    earlier = {one.at_ms: one for one in known.history}
+    earlier = {switch.at_ms: switch for switch in known.history}
     for switch in row.history:
         if (was := earlier.get(switch.at_ms)) is None or was.epoch != switch.epoch:
             yield switch.at_ms, _NOUNS[switch.kind][1], switched(view, row, switch)

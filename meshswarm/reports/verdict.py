@@ -90,7 +90,7 @@ class Verdict:
     @property
     def is_partial(self) -> bool:
         """Return whether a service would stay down, or would start without its data."""
-        return any(one.code in _PARTIAL for one in self.exceptions)
+        return any(caveat.code in _PARTIAL for caveat in self.exceptions)
 
     @property
     def sentence(self) -> str:
@@ -122,19 +122,19 @@ class Verdict:
         if self.loss_s and self.cut_loss_s:
             lost = f"up to {seconds(self.loss_s)} of writes are lost"
             return f"{back}, and {lost} ({seconds(self.cut_loss_s)} in a network cut)"
-        may_lose = any(one.code in COSTS_DATA for one in self.exceptions)
+        may_lose = any(caveat.code in COSTS_DATA for caveat in self.exceptions)
         return back if may_lose else f"{back}, and no writes are lost"
 
     def lines(self, stacks: Sequence[str] = ()) -> Iterator[str]:
         """Yield the sentence, and a line for each exception. `stacks` share this verdict."""
         yield self._about(stacks or [self.stack])
         is_back = self.back_s is not None
-        for one in self.exceptions:
-            is_reason = one.is_fatal or (is_back and one.code in _PARTIAL)
+        for caveat in self.exceptions:
+            is_reason = caveat.is_fatal or (is_back and caveat.code in _PARTIAL)
             word = (
                 "because" if is_reason else "except" if is_back and not self.is_partial else "also"
             )
-            yield f"  {word}: {plain_line(str(one))}"
+            yield f"  {word}: {plain_line(str(caveat))}"
         if self.outcome is Survival.IN_PART and self.back_s:
             yield f"  otherwise: {self._cost}"
 
@@ -142,10 +142,10 @@ class Verdict:
 def verdict_lines(verdicts: Iterable[Verdict]) -> Iterator[str]:
     """Yield each verdict once, for all stacks that have it. The worst comes first."""
     alike: dict[tuple[str, ...], list[Verdict]] = {}
-    for one in sorted(verdicts, key=lambda x: -list(Survival).index(x.outcome)):
-        alike.setdefault(tuple(one.lines(["?"])), []).append(one)
+    for verdict in sorted(verdicts, key=lambda x: -list(Survival).index(x.outcome)):
+        alike.setdefault(tuple(verdict.lines(["?"])), []).append(verdict)
     for some in alike.values():
-        yield from some[0].lines([one.stack for one in some])
+        yield from some[0].lines([verdict.stack for verdict in some])
 
 
 Verdicts = Mapping[str, Verdict | None]
@@ -163,7 +163,7 @@ def verdict_row(verdict: Verdict) -> dict[str, object]:
         "cut_loss_s": verdict.cut_loss_s,
         "fatal_nodes": list(verdict.fatal_nodes),
         "sentence": verdict.sentence,
-        "exceptions": [caveat_row(one) for one in verdict.exceptions],
+        "exceptions": [caveat_row(caveat) for caveat in verdict.exceptions],
     }
 
 

@@ -137,14 +137,14 @@ def why(
         if id(slot) in unwell or has_just_restarted(view, service, slot, now_ms)
     ]
     known = problems_of(view, service, now_ms) if problems is None else problems
-    own = (one for one in known if service.spec.name in one.services)
-    drawn = {one.key for one in own if one.code in IN_SUMMARY}
-    told = [one for one in concerning(view, service, known) if one.key not in drawn]
+    own = (problem for problem in known if service.spec.name in problem.services)
+    drawn = {problem.key for problem in own if problem.code in IN_SUMMARY}
+    told = [problem for problem in concerning(view, service, known) if problem.key not in drawn]
     summary = summary_of(view, service, slots, broken, len(shown) - len(broken), now_ms)
     if (rollout := view.rollouts.get(service.id)) and rollout.rejection:
         summary.sort(key=lambda line: rollout.rejection not in line)
     urgent = [x for x in told if (x.is_trouble and x.cause not in drawn) or x.is_loss]
-    others = [one for one in told if one not in urgent]
+    others = [problem for problem in told if problem not in urgent]
     state = _amid_preemptions(view, service, now_ms) if shown else PassState(view, now_ms)
     return WhyReport(
         service=service.spec.name,
@@ -165,11 +165,13 @@ def concerning(view: View, service: Service, problems: Sequence[Problem]) -> lis
         return node.id in used or is_refused or (None in used and code is Code.NODE_UNHEALTHY)
 
     found: list[Problem] = []
-    for one in problems:
-        node = view.node_named(one.subject) if one.code in _OF_HOSTS else None
-        if names.intersection(one.services) or (node is not None and matters(node, one.code)):
-            found += [x for x in (*causes_of(one, by_key),)[::-1] if x not in found]
-            found += [one] if one not in found else []
+    for problem in problems:
+        node = view.node_named(problem.subject) if problem.code in _OF_HOSTS else None
+        if names.intersection(problem.services) or (
+            node is not None and matters(node, problem.code)
+        ):
+            found += [x for x in (*causes_of(problem, by_key),)[::-1] if x not in found]
+            found += [problem] if problem not in found else []
     return found
 
 
@@ -177,17 +179,17 @@ def problem_lines(problems: Sequence[Problem]) -> Iterator[str]:
     """Yield a line for each problem. Several remedies get a number each, and lines of their own."""
     listed_before = set()
     stuck = {problem.node for problem in problems if problem.code is Code.SERVICE_STUCK}
-    for one in problems:
-        if len(one.remedies) < 2 and not any(x.kind == "empty" for x in one.remedies):
-            yield str(one)
+    for other in problems:
+        if len(other.remedies) < 2 and not any(x.kind == "empty" for x in other.remedies):
+            yield str(other)
             continue
-        yield one.text
-        if one.code is Code.TAKEOVER_WAITS and one.node in stuck:
+        yield other.text
+        if other.code is Code.TAKEOVER_WAITS and other.node in stuck:
             continue  # the service's list is for the same outage, and also knows the backups
-        if (commands := tuple(x.command for x in one.remedies)) in listed_before:
+        if (commands := tuple(x.command for x in other.remedies)) in listed_before:
             continue
         listed_before.add(commands)
-        for number, remedy in enumerate(one.remedies, 1):
+        for number, remedy in enumerate(other.remedies, 1):
             yield f"  {number}. {remedy.text}"
             yield from [f"     {remedy.command}"] if remedy.command else []
 
@@ -197,7 +199,7 @@ def why_node(
 ) -> Iterator[str]:
     """Yield the node's problems and their effects, its state, its tasks and its data."""
     known = problems_in(view, now_ms) if problems is None else problems
-    for fold in folded([one for one in known if one.code is not Code.MASS_OUTAGE]):
+    for fold in folded([problem for problem in known if problem.code is not Code.MASS_OUTAGE]):
         if fold.cause.subject == node.name and not fold.cause.services:
             yield from problem_lines([fold.cause])
             yield from (f"  {hit}" for hit in fold.hits)
@@ -247,7 +249,11 @@ def _tell_awaited_copies(
 ) -> Iterator[str]:
     """Yield the databases that the service would preempt if they had a synchronous copy."""
     name, rank = service.spec.name, priority_of(view, service)
-    spared = {one for one in immovable(view) if priority_of(view, view.services[one]) < rank}
+    spared = {
+        service_id
+        for service_id in immovable(view)
+        if priority_of(view, view.services[service_id]) < rank
+    }
     if spared and not why_rollout_waits(view, service, now_ms):
         slots = [
             x for x in slots if reason_of(view, service, x, now_ms)[0] is Reason.NO_SUITABLE_NODE
@@ -373,7 +379,7 @@ def _against(
     own = {*(task.id for task in slot.tasks), *sidecar_tasks(view, name, slot.number)}
     own -= {task.id for task in slot.stopping if task.ending is Reason.PREEMPTED}
     unit, others = single(view, name, spec, [slot.key]), dict[str, list[TaskId]]()
-    for task in (one for one in view.tasks_on(node.id) if one.id not in own):
+    for task in (task for task in view.tasks_on(node.id) if task.id not in own):
         others.setdefault(task.service_name, []).append(task.id)
     holders = {other: part_of(view, node.id, ids) for other, ids in others.items()}
     found = [*fit(unit, node, Occupancy(state, unit, own).of(node.id), holders=holders)]

@@ -116,7 +116,7 @@ class SentAssignments:
         self._sent.clear()
         self._groups, self._retained = (), ()
         own = view.tasks_by_node.get(self._node_id, ())
-        ordered = sorted(own, key=lambda one: task_order(view.tasks[one]))
+        ordered = sorted(own, key=lambda task_id: task_order(view.tasks[task_id]))
         yield from self._parts(view, ordered, full=True, of_data=True)
 
     def next_in_parts(self, view: View, keys: Iterable[Key] | None) -> Iterator[AssignmentChange]:
@@ -124,7 +124,7 @@ class SentAssignments:
         concerned: Iterable[TaskId]
         if keys is None:
             own = view.tasks_by_node.get(self._node_id, ())
-            concerned = chain(self._sent, (one for one in own if one not in self._sent))
+            concerned = chain(self._sent, (task_id for task_id in own if task_id not in self._sent))
         else:
             concerned = {TaskId(key) for table, key in keys if table is Table.TASKS}
         yield from self._parts(view, sorted(concerned), full=False, of_data=keys is None)
@@ -213,7 +213,7 @@ class Encoder:
         if part.volume_groups is not None:
             self._groups = list(map(_encoded, part.volume_groups))
         if part.retained is not None:
-            self._retained = _encoded([list(one) for one in part.retained])
+            self._retained = _encoded([list(pair) for pair in part.retained])
 
     def whole(self) -> bytes:
         """Return the encoded change, or no bytes if it is empty."""

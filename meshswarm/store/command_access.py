@@ -69,21 +69,21 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
     """Raise `Denied` if a client with this access may not propose the command."""
     owners = Owners(view, access.stacks)
     guard = SpecGuard(owners, client, access.stacks)
-    for one in _each(command):
-        check_role(client, access, Need(REGISTRY[type(one)].needs, f"`{in_words(one, view)}`"))
+    for part in _each(command):
+        check_role(client, access, Need(REGISTRY[type(part)].needs, f"`{in_words(part, view)}`"))
         if access.role is AccessRole.ADMIN:
             continue
-        _check_queries(one, client, access, view)
-        for row in one.restores if isinstance(one, BeginRestores) else ():
+        _check_queries(part, client, access, view)
+        for row in part.restores if isinstance(part, BeginRestores) else ():
             check_restore(view, row, client, is_limited=bool(access.stacks))
-        touched = [*touched_by(one, view), *_by_label(one)]
-        if isinstance(one, SyncSource) and not one.forced:  # any one stack allows a poll
+        touched = [*touched_by(part, view), *_by_label(part)]
+        if isinstance(part, SyncSource) and not part.forced:  # any one stack allows a poll
             touched = [each for each in touched if each.stack in access.stacks] or touched
         _check_touched(touched, client, access, owners)
-        if access.stacks and isinstance(one, commands.PutStack):
-            guard.check_fields(one.spec, f"stack {one.spec.name}")
-            guard.check_fields(one.note, f"stack {one.spec.name}")
-        for spec in _new_specs(one, view):
+        if access.stacks and isinstance(part, commands.PutStack):
+            guard.check_fields(part.spec, f"stack {part.spec.name}")
+            guard.check_fields(part.note, f"stack {part.spec.name}")
+        for spec in _new_specs(part, view):
             _check_entry_ports(spec, client, access, view)
             used = [use for use in _used_by(spec, owners) if not guard.keeps(use.kind, use.name)]
             _check_touched(used, client, access, owners)
@@ -93,7 +93,7 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
                 mounted = (Touched("stack", name, name) for name in stacks_in_mounts(view, spec))
                 _check_touched(mounted, client, access, owners)
         if needs_grants(client, access):
-            for name, powers in _powers_used(one, view):
+            for name, powers in _powers_used(part, view):
                 check_powers(view, name, powers, client, access)
 
 
@@ -180,7 +180,7 @@ def _check_hosts(spec: ServiceSpec, client: str, access: Access, owners: Owners)
     present = view.service_named(spec.name)
     if present is not None and served_labels(present.spec) == served_labels(spec):
         return
-    others = (one for one in owners.specs if owners.of_spec(one) not in access.stacks)
+    others = (service for service in owners.specs if owners.of_spec(service) not in access.stacks)
     if why := next(trespasses(spec, others), ""):
         raise Denied(
             f"{why}, and {client} may only change {', '.join(access.stacks)}",
@@ -232,34 +232,37 @@ def check_stacks(touched: Iterable[Touched], client: str, access: Access, view: 
 
 
 def _check_touched(touched: Iterable[Touched], client: str, access: Access, owners: Owners) -> None:
-    for one in touched:
+    for other in touched:
         if not access.stacks:
-            if one.name == ENTRY and one.kind in _OF_ENTRY:
-                need = Need(AccessRole.ADMIN, f"changing or entering the HTTP entry's {one.kind}")
+            if other.name == ENTRY and other.kind in _OF_ENTRY:
+                need = Need(AccessRole.ADMIN, f"changing or entering the HTTP entry's {other.kind}")
                 check_role(client, access, need)
             continue
-        stack = _owner(one, owners)
+        stack = _owner(other, owners)
         if stack not in access.stacks:
             owner = f"belongs to stack {stack}" if stack else "belongs to no stack"
             limit = f"{client} may only change {', '.join(access.stacks)}"
             raise Denied(
-                f"{limit}, not {f'stack {one.name}' if one.name else 'the data of others'}"
-                if one.kind == "stack"
-                else f"{one.kind} {one.name} {owner}, and {limit}",
+                f"{limit}, not {f'stack {other.name}' if other.name else 'the data of others'}"
+                if other.kind == "stack"
+                else f"{other.kind} {other.name} {owner}, and {limit}",
                 hint=f"an admin of the cluster can give {client} further stacks",
             )
 
 
-def _owner(one: Touched, owners: Owners) -> str:
+def _owner(touched: Touched, owners: Owners) -> str:
     """Return an object's stack. Trials and replaced data follow their originals."""
-    if one.stack is not None:
-        return one.stack
-    if one.kind == "service" and (stack := stack_of_trial(owners.view, one.name)) is not None:
+    if touched.stack is not None:
+        return touched.stack
+    if (
+        touched.kind == "service"
+        and (stack := stack_of_trial(owners.view, touched.name)) is not None
+    ):
         return stack
-    copy = _OF_RESTORE.fullmatch(one.name) if one.kind == VOLUME else None
+    copy = _OF_RESTORE.fullmatch(touched.name) if touched.kind == VOLUME else None
     if copy and copy[2] == "restore":
         return ""  # the node relies on staged data staying as it is
-    return owners.of(one.kind, copy[1] if copy else one.name)
+    return owners.of(touched.kind, copy[1] if copy else touched.name)
 
 
 def touched_by_restore(row: Restore, view: View) -> Iterator[Touched]:
@@ -318,7 +321,7 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
         ):
             yield from _by_id(service_id, view)
         case image_commands.PutImage(manifest=manifest):  # without a name it changes no deploy
-            yield from (Touched("stack", one, one) for one in stacks_in_manifest(view, manifest))
+            yield from (Touched("stack", name, name) for name in stacks_in_manifest(view, manifest))
         case image_commands.NameImage(stack=scope) | image_commands.RemoveImage(stack=scope):
             yield Touched("stack", scope, scope) if scope else Touched("an image", "for all stacks")
         case commands.PutConfig(name=name) | commands.RemoveConfig(name=name):
@@ -345,10 +348,10 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
         case _ if isinstance(command, UserGroupCommand):
             yield from _of_volume_group(command.id, view)
         case PauseSource() | SyncSource():
-            yield from (Touched("stack", one, one) for one in _stacks_of_source(command, view))
+            yield from (Touched("stack", name, name) for name in _stacks_of_source(command, view))
         case volume_commands.BindPaths(service=name, volumes=volumes):
             yield service_named(name, view)
-            yield from (Touched("volume", one) for one in volumes)
+            yield from (Touched("volume", volume) for volume in volumes)
         case volume_commands.ForgetVolumes(node_id=node_id, names=names):
             yield from _of_volumes(node_id, names, view)
         case _:
@@ -365,7 +368,7 @@ def _stacks_of_source(command: PauseSource | SyncSource, view: View) -> Iterable
     if isinstance(command, SyncSource) and command.forced:
         return command.forced
     source = view.git_sources.get(command.name)
-    return [one.stack for one in source.spec.folders] if source else []
+    return [folder.stack for folder in source.spec.folders] if source else []
 
 
 def _each(command: Command) -> Iterator[Simple]:
@@ -411,7 +414,9 @@ def _of_stacks(command: commands.PutStack | RollBackStack, view: View) -> Iterat
     if isinstance(command, RollBackStack):
         yield Touched("stack", command.name, command.name)
         yield from (
-            one for group_id in command.snapshots for one in _of_volume_group(group_id, view)
+            touched
+            for group_id in command.snapshots
+            for touched in _of_volume_group(group_id, view)
         )
     for stack in _new_stacks(command, view):
         yield from _of_stack(stack, view)
@@ -445,7 +450,7 @@ def _used_by(spec: ServiceSpec, owners: Owners) -> Iterator[Touched]:
     """Yield the objects whose data the service's tasks would reach."""
     for (kind, name), _ in uses_of(spec):
         if kind == VOLUME:
-            yield from (Touched(kind, one) for one in sorted(owners.volumes_meant(name)))
+            yield from (Touched(kind, volume) for volume in sorted(owners.volumes_meant(name)))
         elif kind != NETWORK:
             yield Touched(kind, name)
     yield from (Touched("secret", name) for name in sorted(tls_secrets(spec)))

@@ -25,10 +25,10 @@ def write_commands(commands: Sequence[Any]) -> list[Any]:
     for kind, some in groupby(commands, type):
         maps = list(map(codec.unstructurer(kind), some))
         if len(maps) > 1 and len(set(map(tuple, maps))) == 1:  # all have the same attributes
-            columns = {name: [one[name] for one in maps] for name in maps[0]}
+            columns = {name: [written[name] for written in maps] for name in maps[0]}
             plain.append([codec.stored_name(kind), columns])
         else:
-            plain += [{codec.TAG: codec.stored_name(kind), **one} for one in maps]
+            plain += [{codec.TAG: codec.stored_name(kind), **written} for written in maps]
     return plain
 
 

@@ -149,8 +149,9 @@ def register_node(command: commands.RegisterNode, _: View) -> str:
 def report_tasks(command: commands.ReportTasks, view: View) -> str:
     """List the states of the first tasks, and count the others."""
     states = [
-        f"{Phrases(one, view)['task_id']} {one.status.state.label}{because(one.status.message)}"
-        for one in command.reports[:LISTED]
+        f"{Phrases(report, view)['task_id']} {report.status.state.label}"
+        f"{because(report.status.message)}"
+        for report in command.reports[:LISTED]
     ]
     more = len(command.reports) - LISTED
     node = Phrases(command, view)["node_id"]

@@ -43,4 +43,4 @@ def _circle(view: View, start: str, done: set[str]) -> list[str] | None:
 
 def _needs(view: View, name: str) -> list[str]:
     service = view.service_named(name)
-    return [one.service for one in service.spec.depends_on] if service else []
+    return [dependency.service for dependency in service.spec.depends_on] if service else []

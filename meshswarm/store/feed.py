@@ -111,7 +111,7 @@ def shares_of(
         if key[0] in tables:
             is_there = row_of(view, *key) is not None
             (there.setdefault(key[0], []) if is_there else gone).append(key)
-    rest = chain(gone, *(there[table] for table in sorted(there, key=lambda one: one.value)))
+    rest = chain(gone, *(there[table] for table in sorted(there, key=lambda table: table.value)))
     while some := list(islice(rest, most)):
         yield some
 
@@ -157,7 +157,7 @@ def follow(view: View, delta: Delta) -> View:  # noqa: C901, PLR0912 -- a table
         transaction.put_revision(revision)
     for stack in delta.stacks:
         transaction.put_stack(stack)
-    for task in (one for one in delta.tasks if one.node_id is None):
+    for task in (task for task in delta.tasks if task.node_id is None):
         if (known := transaction.view.tasks.get(task.id)) and known.node_id is not None:
             transaction.drop_task(known)  # its node was removed
     transaction.put_tasks(delta.tasks)
@@ -175,8 +175,8 @@ def follow(view: View, delta: Delta) -> View:  # noqa: C901, PLR0912 -- a table
     for job in delta.jobs:
         transaction.put_job(job)
     for listed, plain in PLAIN_TABLES.items():
-        for one in getattr(delta, listed.value):
-            transaction.put_row(listed, plain.key_of(one), one)
+        for item in getattr(delta, listed.value):
+            transaction.put_row(listed, plain.key_of(item), item)
     return transaction.view
 
 
@@ -216,7 +216,7 @@ def row_of(view: View, table: Table, key: str) -> object | None:
     if table is Table.REVISIONS:
         owner, _, number = key.partition("/")
         numbered = view.revisions.get(ServiceId(owner), Map())
-        return next((numbered[one] for one in numbered if str(one) == number), None)
+        return next((numbered[other] for other in numbered if str(other) == number), None)
     rows: Mapping[str, object] = getattr(view, table.value)  # the fields of `View` have these names
     return rows.get(key)
 

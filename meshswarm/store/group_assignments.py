@@ -40,9 +40,9 @@ def group_assignments_of(view: View, node_id: NodeId) -> tuple[GroupAssignment, 
         spare = spare_epochs(row, node_id) if node_id in view.nodes else ()
         if must_check or spare or row.concerns(node_id):
             members = members_of(view, row) if row.standby(node_id) else ()
-            images = dict.fromkeys(one for spec in members for one in images_needed(spec.task))
+            images = dict.fromkeys(image for spec in members for image in images_needed(spec.task))
             services = filter(None, map(view.service_named, row.services)) if must_check else ()
-            specs = {one.spec.name: one.spec.task for one in services}
+            specs = {service.spec.name: service.spec.task for service in services}
             given = GroupAssignment(row=row, images=tuple(images), peers=peers_of(view, row))
             found.append(evolve(given, specs=specs, spare_epochs=spare))
     return tuple(found)

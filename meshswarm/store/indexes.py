@@ -21,8 +21,8 @@ def with_all[K, Id: str](
     outer = index.mutate()
     for key, ids in members.items():
         inner = index.get(key, Map()).mutate()
-        for one in ids:
-            inner[one] = None
+        for member in ids:
+            inner[member] = None
         outer[key] = inner.finish()
     return outer.finish()
 
@@ -35,10 +35,10 @@ def _without[Id: str](members: IdSet[Id], fewer: Sequence[Id]) -> IdSet[Id]:
     """
     if 2 * len(fewer) > len(members):
         gone = set(fewer)
-        return Map((one, None) for one in members if one not in gone)
+        return Map((member, None) for member in members if member not in gone)
     left = members.mutate()
-    for one in fewer:
-        del left[one]
+    for member in fewer:
+        del left[member]
     return left.finish()
 
 
@@ -108,8 +108,8 @@ def with_dependent(
     index: Map[str, IdSet[ServiceId]], before: Service | None, after: Service | None
 ) -> Map[str, IdSet[ServiceId]]:
     """Return the index of dependents after a service was written or deleted."""
-    old = {one.service for one in before.spec.depends_on} if before else set()
-    new = {one.service for one in after.spec.depends_on} if after else set()
+    old = {dependency.service for dependency in before.spec.depends_on} if before else set()
+    new = {dependency.service for dependency in after.spec.depends_on} if after else set()
     if before is not None:
         for name in sorted(old - new):
             index = without_one(index, name, before.id)

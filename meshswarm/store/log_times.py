@@ -49,7 +49,10 @@ def rows_in(view: View) -> Iterator[tuple[Key, Any]]:
     for table in Table:
         for key, row in getattr(view, table.value).items():
             if table is Table.REVISIONS:
-                yield from (((table, revision_key(key, one.number)), one) for one in row.values())
+                yield from (
+                    ((table, revision_key(key, revision.number)), revision)
+                    for revision in row.values()
+                )
             else:
                 yield (table, key), row
 
@@ -78,9 +81,9 @@ def _changed(value: Any, change: Callable[[int, Kind], int], kind: Kind | None) 
     if isinstance(value, int):
         return change(value, kind) if kind and value >= FIRST_INSTANT_MS else value
     if isinstance(value, tuple):
-        new: Any = tuple(_changed(one, change, kind) for one in value)
+        new: Any = tuple(_changed(item, change, kind) for item in value)
     elif isinstance(value, Mapping):
-        new = {key: _changed(one, change, kind) for key, one in value.items()}
+        new = {key: _changed(item, change, kind) for key, item in value.items()}
     elif attrs.has(holder := type(value)):
         changes = {}
         for field in attrs.fields(holder):

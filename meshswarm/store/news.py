@@ -108,10 +108,10 @@ def known_to(command: Command, late: Behind, news: News = NEWS) -> Command | Non
     :raises Unavailable: if a user's command needs such a part.
     """
     if isinstance(command, Batch):
-        known = tuple(one for one in command.commands if type(one) not in news.classes)
+        known = tuple(other for other in command.commands if type(other) not in news.classes)
         return evolve(command, commands=_without(known, news)) if known else None
     if isinstance(command, Group):
-        parts = (known_to(one, late, news) for one in command.commands)
+        parts = (known_to(other, late, news) for other in command.commands)
         kept = tuple(part for part in parts if part is not None and not isinstance(part, Group))
         return evolve(command, commands=kept)
     known_part = None if type(command) in news.classes else _without(command, news)
@@ -128,13 +128,13 @@ def _without(value: Any, news: News) -> Any:
     """Return the value with defaults in place of new attributes, at every depth."""
     if isinstance(value, Enum):
         unknown = news.members.get(type(value), ())
-        known = (one for one in type(value) if one.name not in unknown)
+        known = (member for member in type(value) if member.name not in unknown)
         return next(known) if value.name in unknown else value
     if isinstance(value, Mapping):
-        return {key: _without(one, news) for key, one in value.items()}
+        return {key: _without(item, news) for key, item in value.items()}
     if isinstance(value, Sequence) and not isinstance(value, str | bytes):
         kind = list if isinstance(value, list) else tuple  # a list never equals a tuple
-        return kind(_without(one, news) for one in value)
+        return kind(_without(item, news) for item in value)
     if not attrs.has(type(value)):
         return value
     added = news.attributes.get(type(value), frozenset())

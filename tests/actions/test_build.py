@@ -28,7 +28,7 @@ def loaded(folder: Path, services: str, below: str = "") -> Loaded:
 
 
 def ordered(folder: Path, **bodies: str) -> list[Build]:
-    builds = loaded(folder, ", ".join(f"{key}: {{{one}}}" for key, one in bodies.items())).builds
+    builds = loaded(folder, ", ".join(f"{key}: {{{body}}}" for key, body in bodies.items())).builds
     return in_order(builds, builds, dockerfile_of)
 
 
@@ -98,7 +98,7 @@ def test_images_are_renamed_and_stages_are_not():
 def test_bases_come_first_and_equal_builds_become_one(tmp_path):
     first = based_on("z", "additional_contexts: {z: 'service:c'}")
     builds = ordered(tmp_path, a=first, b=based_on("s-d"), c=based_on("s-d"), d=based_on("x"))
-    assert [(one.recipe.names, one.recipe.bases) for one in builds] == [
+    assert [(build.recipe.names, build.recipe.bases) for build in builds] == [
         (("s-d",), ("x",)),
         (("s-b", "s-c"), ()),
         (("s-a",), ()),

@@ -56,7 +56,10 @@ class Cluster(test_same_images.Cluster):
 
     @property
     def digests(self):
-        return {one.spec.name: one.spec.task.image_digest for one in self.view.services.values()}
+        return {
+            service.spec.name: service.spec.task.image_digest
+            for service in self.view.services.values()
+        }
 
 
 @pytest.fixture

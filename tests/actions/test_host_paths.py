@@ -29,9 +29,9 @@ class Disks:
             raise Unavailable("no session")
 
         async def call(_method, paths, timeout_s):
-            kinds = [here if isinstance(here, str) else here.get(one, "nothing") for one in paths]
+            kinds = [here if isinstance(here, str) else here.get(path, "nothing") for path in paths]
             return Reply(
-                [{"content": one, "identity": self.content.get("host", name)} for one in kinds]
+                [{"content": kind, "identity": self.content.get("host", name)} for kind in kinds]
             )
 
         return SimpleNamespace(call=call)
@@ -175,7 +175,7 @@ def test_services_that_a_new_label_colocates_are_named_while_they_run_apart():
     ],
 )
 def test_what_stays_within_one_host_is_warned_of(top, services, warning):
-    (line,) = [one for one in checked(Hosts(), top, **services).splitlines() if "warning" in one]
+    (line,) = [line for line in checked(Hosts(), top, **services).splitlines() if "warning" in line]
     assert warning in line
 
 

@@ -65,7 +65,7 @@ async def test_a_second_command_waits_until_the_first_ones_claim_ends(monkeypatc
     client = AsyncMock()
     client.read.side_effect, client.propose.side_effect = lambda *_: world.view, world.propose
 
-    assert ["", "b"] == [await reboot._claim(client, one.id) for one in (b, a)]
+    assert ["", "b"] == [await reboot._claim(client, node.id) for node in (b, a)]
     assert {"zone": "1"} == world.view.nodes[a.id].labels
     later_ms = reboot.now_ms() + reboot.CLAIM_MS
     monkeypatch.setattr(reboot, "now_ms", lambda: later_ms)

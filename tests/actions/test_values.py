@@ -69,7 +69,7 @@ async def test_a_deploy_reports_its_steps_in_order_and_returns_its_result(client
     )
     assert ((("shop_db", "updated"),), (warning,)) == (result.effects, result.warnings)
     assert ("shop", DeployOutcome.DEPLOYED) == (result.stack, result.outcome)
-    steps = dict.fromkeys(type(one) for one in events if not isinstance(one, Notice))
+    steps = dict.fromkeys(type(event) for event in events if not isinstance(event, Notice))
     assert [Proposing, Accepted, Applied, Progress, WaitEnded, Serving] == list(steps)
     assert "stack shop runs as the file says (stack revision 2)" == str(events[-2])
 
@@ -77,7 +77,7 @@ async def test_a_deploy_reports_its_steps_in_order_and_returns_its_result(client
 async def test_a_plan_has_the_warnings_of_its_deploy(client, shop):
     loaded = shop(DATABASE.replace("data:", "new:"), "volumes: {new: {}}")
     planned = await plan(client, loaded)
-    assert ["shop_db"] == [one.name for one in planned.changes.services]
+    assert ["shop_db"] == [service.name for service in planned.changes.services]
     assert () != planned.warnings == (await deploy(client, loaded)).warnings
 
 

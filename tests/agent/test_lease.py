@@ -200,10 +200,10 @@ async def test_a_process_is_ended_when_no_manager_has_known_of_its_node_for_long
     async with running(tmp_path / "agent") as rig:
         other = assignment("t2", slot=2, runs=spec("sleep", "60"))
         rig.supervisor.assign(full(assignment(runs=fenced), other))
-        await rig.until(lambda: sum(one.state is TaskState.RUNNING for one in rig.said) == 2)
+        await rig.until(lambda: sum(status.state is TaskState.RUNNING for status in rig.said) == 2)
         rig.alone_ms = 1_000
-        await rig.until(lambda: any(one.state.is_terminal for one in rig.said))
-        [end] = [one for one in rig.said if one.state.is_terminal]
+        await rig.until(lambda: any(status.state.is_terminal for status in rig.said))
+        [end] = [status for status in rig.said if status.state.is_terminal]
         assert (TaskState.SHUTDOWN, Reason.FENCED) == (end.state, end.reason)
         assert "its node stopped it: no manager knew of its node for 0.2 s" == end.message
         # It ignores its stop signal, so SIGKILL came after the grace period; the other one runs on.

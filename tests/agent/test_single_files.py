@@ -22,7 +22,7 @@ def live(tmp_path):
 def database(path, *rows):
     with closing(sqlite3.connect(path)) as connection, connection:
         connection.execute("create table t (x)")
-        connection.executemany("insert into t values (?)", [(one,) for one in rows])
+        connection.executemany("insert into t values (?)", [(row,) for row in rows])
 
 
 def test_a_missing_path_and_a_file_that_is_only_read_are_idle(live):
@@ -51,8 +51,8 @@ def test_a_reader_keeps_the_whole_old_file_and_a_second_attempt_does_no_harm(liv
         for _ in range(2):
             folders.graft(live, tmp_path / "copy", ["a/photo", "b/c"], in_use=True)
         assert reader.read() == "day"
-    assert [(live / one).read_text() for one in ("a/photo", "b/c/note")] == ["night"] * 2
-    assert sorted(one.name for one in tmp_path.iterdir()) == ["copy", "live"]
+    assert [(live / name).read_text() for name in ("a/photo", "b/c/note")] == ["night"] * 2
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["copy", "live"]
 
 
 def test_a_parent_stays_the_same_folder_when_it_is_renamed(live):
@@ -89,5 +89,5 @@ async def test_an_sqlite_file_needs_a_stop_and_loses_the_present_journal(live, t
     await (check := step(TransferPhase.CHECKING, keeps_running=True)).take()
     assert not check.keeps_running
     await step(TransferPhase.COPYING).take()
-    assert [one.name for one in live.glob("app*")] == ["app.db"]
-    assert [one.name for one in retained.iterdir()] == ["app.db-wal"]
+    assert [path.name for path in live.glob("app*")] == ["app.db"]
+    assert [path.name for path in retained.iterdir()] == ["app.db-wal"]

@@ -49,7 +49,9 @@ def saved(directory: Path, keys: StateKeys) -> tuple[object, object]:
     """The assignments in the state file, and the one in the task's directory."""
     records = MemoryFile(directory / "state.cbor", CLUSTER, NODE, keys).load()
     record = TaskDir(root_of(directory), T1).record(keys)
-    return [one.assignment for one in records.values()], record and record.assignment
+    return [
+        task_record.assignment for task_record in records.values()
+    ], record and record.assignment
 
 
 def test_an_agents_next_process_reads_what_nobody_else_can(tmp_path: Path) -> None:

@@ -416,6 +416,8 @@ def test_many_records_are_encoded_with_pauses(tmp_path, monkeypatch, count, paus
     clock = SimpleNamespace(perf_counter=lambda: 0.0, sleep=slept.append)
     monkeypatch.setattr("meshswarm.pacing.thread_pace.time", clock)
     task_ids = [TaskId(f"t{number}") for number in range(count)]
-    records = {one: TaskRecord(task_id=one, assignment=assignment(one)) for one in task_ids}
+    records = {
+        task_id: TaskRecord(task_id=task_id, assignment=assignment(task_id)) for task_id in task_ids
+    }
     data = MemoryFile(tmp_path / "state.cbor", ClusterId("cluster"), NODE).encoded(records)
     assert (count, pauses) == (len(codec.decode(data, Memory).assignments), len(slept))

@@ -99,7 +99,7 @@ async def test_inspect_lists_the_containers_of_the_host_and_its_own_endpoint(tmp
     async with api(tmp_path) as (_, http):
         await http.post("/networks/create", json=BACK)
         shown = (await http.get("/networks/back")).json()["Containers"]
-    addresses = {one["Name"]: one["IPv4Address"] for one in shown.values()}
+    addresses = {container["Name"]: container["IPv4Address"] for container in shown.values()}
     assert {"web.1.x": "10.208.22.1/20", "back-endpoint": "10.208.16.4/20"} == addresses
 
 

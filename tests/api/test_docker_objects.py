@@ -111,7 +111,7 @@ async def test_a_service_gets_a_templated_config_as_a_template(tmp_path):
         user = WEB | {"TaskTemplate": {"ContainerSpec": {"Image": "web", "Configs": [use]}}}
         await http.post("/services/create", json=user)
         files = backend.view.service_named("web").spec.task.files
-        assert [True] == [one.is_template for one in files]
+        assert [True] == [file.is_template for file in files]
 
 
 @pytest.mark.parametrize("noun", ["Secret", "Config"])
@@ -136,7 +136,7 @@ async def test_the_life_of_a_file(tmp_path, noun):
         )
         refused(await http.post(path, json=spec), 500, "update out of sequence")
         listed = await http.get(root, params={"filters": '{"label": ["a"]}'})
-        assert [key] == [one["ID"] for one in listed.json()]
+        assert [key] == [item["ID"] for item in listed.json()]
         use = {"File": {"Name": "key"}, f"{noun}ID": key, f"{noun}Name": "key"}
         user = WEB | {"TaskTemplate": {"ContainerSpec": {"Image": "web", f"{noun}s": [use]}}}
         assert 201 == (await http.post("/services/create", json=user)).status_code
@@ -153,4 +153,4 @@ def test_a_file_can_be_removed_while_the_tasks_of_a_removed_service_stop():
     view = with_task(view, "web", 1, "n1", TaskState.RUNNING)
     assert isinstance(apply_command(view, release).outcome.error, Conflict)
     view = then(view, RemoveService(service_id=view.service_ids["web"]), release)
-    assert ([], [b"hi"]) == (list(view.configs), [one.data for one in view.kept_files.values()])
+    assert ([], [b"hi"]) == (list(view.configs), [file.data for file in view.kept_files.values()])

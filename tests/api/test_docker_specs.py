@@ -139,7 +139,7 @@ def test_what_was_posted_is_in_force():
     } == task.options
     assert [("/motd", 7, 0o440)] == [(use.target, use.uid, use.mode) for use in task.files]
     assert not task.mounts[0].create_host_path
-    assert ["node.role==manager"] == [str(one) for one in task.constraints]
+    assert ["node.role==manager"] == [str(constraint) for constraint in task.constraints]
     assert (NetworkUse(name="back", aliases=("www",)),) == task.networks
     (port,) = service_row(view, only(view))["Endpoint"]["Ports"]
     assert ("www", task.ports[0].published) == (port["Name"], port["PublishedPort"])
@@ -252,14 +252,14 @@ def test_a_standby_survives_updates_and_rollbacks():
     view = updated(created(plain()), plain(ForceUpdate=1))
     view = then(view, PutService(spec=evolve(only(view).spec, standby=StandbyPolicy())))
     after = updated(view, plain(ForceUpdate=2)), applied(view, changes.rollback(view, only(view)))
-    assert [StandbyPolicy()] * 2 == [only(one).spec.standby for one in after]
+    assert [StandbyPolicy()] * 2 == [only(state).spec.standby for state in after]
 
 
 def test_only_an_update_without_changes_ends_a_pause_by_hand():
     view = updated(created(plain()), plain(ForceUpdate=1))
     view = then(view, PauseRollout(service_id=only(view).id))
     scaled = updated(view, shown(view) | {"Mode": {"Replicated": {"Replicas": 4}}})
-    phases = [one.rollouts[only(view).id].phase for one in (scaled, updated(view, shown(view)))]
+    phases = [later.rollouts[only(view).id].phase for later in (scaled, updated(view, shown(view)))]
     assert [RolloutPhase.PAUSED, RolloutPhase.UPDATING] == phases
 
 

@@ -174,7 +174,7 @@ async def test_nodes_are_listed_changed_and_removed(tmp_path):
     async with one_node(tmp_path) as (manager, backend, http):
         await register(manager, "w", keys.generate().public, NodeRole.WORKER)
         await until(lambda: backend.is_leader)
-        own, node = [(await http.get(f"/nodes/{one}")).json() for one in (manager.name, "w")]
+        own, node = [(await http.get(f"/nodes/{name}")).json() for name in (manager.name, "w")]
         assert own["ManagerStatus"]["Leader"]
         assert ("192.0.2.7", False) == (node["Status"]["Addr"], "ManagerStatus" in node)
         spec = {"Name": "alias", "Labels": {"a": "1"}, "Role": "worker", "Availability": "pause"}

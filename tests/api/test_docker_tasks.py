@@ -98,7 +98,7 @@ def test_tasks_that_still_stop_after_leave_are_not_part_of_the_next_swarm():
     swarm = DockerSwarm(posted=json.dumps({INIT_AT_MS: builders.NOW_MS}))
     after = evolve(VIEW, docker_swarms=VIEW.docker_swarms.set(swarm.name, swarm))
     old, new = (
-        {json.loads(one)["ID"] for one in tasks.task_list(view, parse_filters("", ())) if one}
+        {json.loads(text)["ID"] for text in tasks.task_list(view, parse_filters("", ())) if text}
         for view in (VIEW, after)
     )
     assert {"stopping"} == old - new
@@ -120,9 +120,14 @@ def in_ingress(*, first=NodeState.READY, labels=(), networks=()):
     ]
     view, key = builders.view(nodes, [web], rows), network_id("ingress")
     virtual = service_row(view, web)["Endpoint"].get("VirtualIPs", ())
-    shown = (json.loads(TaskWriter(view).text(one)).get("NetworksAttachments", ()) for one in rows)
-    return [one["Addr"] for one in virtual if one["NetworkID"] == key] + [
-        one.get("Addresses") for each in shown for one in each if one["Network"]["ID"] == key
+    shown = (
+        json.loads(TaskWriter(view).text(task)).get("NetworksAttachments", ()) for task in rows
+    )
+    return [address["Addr"] for address in virtual if address["NetworkID"] == key] + [
+        address.get("Addresses")
+        for each in shown
+        for address in each
+        if address["Network"]["ID"] == key
     ]
 
 
@@ -140,7 +145,7 @@ def test_traefik_gets_the_address_of_a_node_only_for_a_published_port_and_no_oth
 
 
 def test_a_task_runs_only_once_it_is_healthy():
-    states = [row(one)["Status"]["State"] for one in ("ready", "warming", "old")]
+    states = [row(name)["Status"]["State"] for name in ("ready", "warming", "old")]
     assert ["running", "starting", "failed"] == states
     assert ('no "x"', "shutdown") == (row("old")["Status"]["Err"], row("old")["DesiredState"])
     assert {"RunningTasks": 1, "DesiredTasks": 2, "CompletedTasks": 0} == service_status(VIEW, WEB)

@@ -69,7 +69,9 @@ async def test_traefik_routes_a_service_to_the_addresses_of_its_tasks(tmp_path):
             await process.wait()
     assert "Host(`shop.test`)" == seen["routers"]["web@swarm"]["rule"]
     servers = seen["services"]["web@swarm"]["loadBalancer"]["servers"]
-    assert {f"http://{one}:8000" for one in addresses} == {server["url"] for server in servers}
+    assert {f"http://{address}:8000" for address in addresses} == {
+        server["url"] for server in servers
+    }
 
 
 async def configuration_of(address):

@@ -56,7 +56,7 @@ async def sending(tmp_path, count=1):
     """Send over TLS under a foreign name; to a follower if there is one."""
     async with managers(tmp_path, count) as cluster:
         leader, address = await cluster.leads(), free_address()
-        manager = next((one for one in cluster.members if one is not leader), leader)
+        manager = next((member for member in cluster.members if member is not leader), leader)
         await manager.propose(PutSource(spec=source_spec("shop")))
         source, node = (await manager.read()).git_sources["repo"], manager.manager_node
         readings = {"shop": Reading(fingerprint=b"1")}
@@ -90,7 +90,7 @@ async def test_each_kind_of_server_causes_a_poll_at_any_manager(tmp_path):
             ("[" * 100_000, None),
             (push("known"), None),  # it may take back the commit that is being read
         ]
-        assert [await sender.post(*one) for one in requests] == [202] * len(requests)
+        assert [await sender.post(*request) for request in requests] == [202] * len(requests)
         assert await sender.polls() == len(requests)
 
 
@@ -126,7 +126,7 @@ async def test_a_wrong_secret_and_an_unknown_source_look_the_same(tmp_path):
                 (f"{PATH}2", {"X-Gitlab-Token": sender.secret}),
             ]
         ]
-        assert {(one.status_code, one.text) for one in answers} == {(403, answers[0].text)}
+        assert {(answer.status_code, answer.text) for answer in answers} == {(403, answers[0].text)}
         assert (await sender.http.get(PATH)).status_code == 401
         assert (await sender.http.post(f"{PATH}/services/create")).status_code == 401
         assert await sender.polls() == 0
@@ -162,7 +162,7 @@ async def test_webhooks_during_a_proposal_share_the_next_one_and_its_error():
     asker, flood = git_hooks._Asker(), []
     async with asyncio.TaskGroup() as tasks:
         assert (await asker.ask(backend, "repo")).status_code == 202
-    assert {(await one).status_code for one in flood} == {503}
+    assert {(await request).status_code for request in flood} == {503}
     assert (await asker.ask(backend, "repo")).status_code == 202
     assert len(proposed) == 3
 

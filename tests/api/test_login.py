@@ -98,17 +98,17 @@ async def test_a_link_starts_one_session_that_counts_on_all_managers_under_ui_on
             assert "/ui/" == (await http.get("/")).headers["location"]
             await http.head(path)
             async with asyncio.TaskGroup() as both:
-                asked = [both.create_task(one.get(path)) for one in (http, other)]
-            answers = [one.result() for one in asked]
+                asked = [both.create_task(client.get(path)) for client in (http, other)]
+            answers = [mount.result() for mount in asked]
             assert [303, 403] == sorted(answer.status_code for answer in answers)
             won = min(answers, key=lambda answer: answer.status_code)
             cookie, *attributes = won.headers["set-cookie"].split("; ")
             assert {"HttpOnly", "Max-Age=43200", "Path=/ui", "SameSite=lax"} == set(attributes)
             sent = {"cookie": cookie, "host": won.request.headers["host"]}
-            for one in (http, other):
-                assert "anna" == (await one.get("/ui/who", headers=sent)).text
-                assert 401 == (await one.get("/who", headers=sent)).status_code
-                assert 401 == (await one.get("/uiwho", headers=sent)).status_code
+            for client in (http, other):
+                assert "anna" == (await client.get("/ui/who", headers=sent)).text
+                assert 401 == (await client.get("/who", headers=sent)).status_code
+                assert 401 == (await client.get("/uiwho", headers=sent)).status_code
             origin = {"origin": f"http://{sent['host']}"}
             assert "logged out" in (await http.post("/ui/logout", headers=sent | origin)).text
             await second.read()
@@ -155,7 +155,7 @@ async def test_open_streams_end_with_their_rights(tmp_path, caplog, cause, later
                 await stream.aread()
         assert later == (await http.get("/who", headers=bearer(token))).status_code
         assert 200 != (await http.post("/who", headers=bearer(token))).status_code
-    assert [] == [one.message for one in caplog.records if one.levelname == "ERROR"]
+    assert [] == [record.message for record in caplog.records if record.levelname == "ERROR"]
 
 
 async def test_a_session_expires_although_the_log_stands_still(tmp_path, monkeypatch):
@@ -181,7 +181,7 @@ async def test_a_browser_logs_in_with_a_link_and_scripts_cannot_read_its_cookie(
         path = await login_path(cluster.members[0], "anna")
         await page.goto(path)
         posted = "path => fetch(path, {method: 'POST'}).then(answer => answer.status)"
-        assert [200, 401] == [await page.evaluate(posted, one) for one in ("/ui/who", "/who")]
+        assert [200, 401] == [await page.evaluate(posted, path) for path in ("/ui/who", "/who")]
         assert "" == await page.evaluate("document.cookie")
         await page.goto(path)
         assert "used already" in await page.inner_text("h1")

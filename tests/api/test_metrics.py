@@ -24,25 +24,27 @@ from tests.support.http_api import free_address, on_socket, serving
 from tests.support.jobs import MINUTE, START_MS, JobCluster, job_spec
 from tests.support.managers import idle_service, managers, until
 
-METRICS = {one.name: one for section in SECTIONS.values() for one in section}
+METRICS = {metric.name: metric for section in SECTIONS.values() for metric in section}
 BOARD = json.loads((Path(__file__).parents[2] / "config" / "grafana.json").read_text())
 
 
 def parsed(text):
     """The values by `NAME LABEL ...`, without the prefix and with the labels' values only."""
-    samples = [one for family in text_string_to_metric_families(text) for one in family.samples]
+    samples = [
+        sample for family in text_string_to_metric_families(text) for sample in family.samples
+    ]
     found = {
         " ".join(
-            [one.name.removeprefix("meshswarm_"), *filter(None, one.labels.values())]
-        ): one.value
-        for one in samples
+            [sample.name.removeprefix("meshswarm_"), *filter(None, sample.labels.values())]
+        ): sample.value
+        for sample in samples
     }
     assert len(samples) == len(found)
     return found
 
 
 def scraped(state):
-    metrics = [one for section in OF_CLUSTER.values() for one in section]
+    metrics = [metric for section in OF_CLUSTER.values() for metric in section]
     return parsed(exposition(metrics, Facts("prod", {}, state, state.clock_ms)).decode())
 
 
@@ -124,10 +126,12 @@ async def test_a_manager_answers_without_a_quorum_and_only_with_a_login(tmp_path
             assert METRICS.keys() == set(re.findall(r"# TYPE (meshswarm_\w+)", answer.text))
             assert set(re.findall(r"process_\w+", json.dumps(BOARD))) <= parsed(answer.text).keys()
             groups = (await http.get("/discovery/nodes?port=9100")).json()
-            assert [[f"10.0.0.{n}:9100"] for n in range(3)] == [one["targets"] for one in groups]
+            assert [[f"10.0.0.{n}:9100"] for n in range(3)] == [
+                group["targets"] for group in groups
+            ]
             wrong = ("pods", "nodes?port=0", "nodes?port=²", "nodes?prot=1")
             answers = [await http.get(f"/discovery/{path}") for path in wrong]
-            assert [404, 400, 400, 400] == [one.status_code for one in answers]
+            assert [404, 400, 400, 400] == [answer.status_code for answer in answers]
             async with httpx2.AsyncClient(trust_env=False) as stranger:
                 for path in ("metrics", "discovery/tasks"):
                     assert 401 == (await stranger.get(f"http://{address}/{path}")).status_code
@@ -150,7 +154,7 @@ def shop():
 
 def targets(role, **query):
     groups = map(group_of, ROLES[role](shop(), Query(**query)))
-    return {one["targets"][0]: one["labels"] for one in groups}
+    return {group["targets"][0]: group["labels"] for group in groups}
 
 
 def test_targets_have_the_labels_of_swarms_discovery():
@@ -179,16 +183,16 @@ def test_targets_have_the_labels_of_swarms_discovery():
 
 def test_labels_choose_targets():
     asked = ("prometheus-job", "prometheus-job=shop", "prometheus-job=", "rack.id")
-    assert [2, 2, 0, 0] == [len(targets("tasks", labels=(one,))) for one in asked]
-    assert [0, 0, 0, 1] == [len(targets("nodes", labels=(one,))) for one in asked]
+    assert [2, 2, 0, 0] == [len(targets("tasks", labels=(mount,))) for mount in asked]
+    assert [0, 0, 0, 1] == [len(targets("nodes", labels=(mount,))) for mount in asked]
 
 
 def test_each_query_of_the_board_names_metrics_and_labels_that_exist():
-    asked = [one for panel in BOARD["panels"] for one in panel.get("targets", ())]
+    asked = [target for panel in BOARD["panels"] for target in panel.get("targets", ())]
     asked += [{"expr": v["query"]} for v in BOARD["templating"]["list"] if v["type"] == "query"]
     assert len(asked) > 20
-    for one in asked:
-        query, known = one["expr"], {"job", "instance"}
+    for mount in asked:
+        query, known = mount["expr"], {"job", "instance"}
         named = re.findall(r"\b((?:meshswarm|process)_\w+)(?:\{(.*?)\})?", query)
         assert named, query
         assert len(re.findall(r"\w\{", query)) <= len(named), query
@@ -197,5 +201,5 @@ def test_each_query_of_the_board_names_metrics_and_labels_that_exist():
             assert set(re.findall(r"(\w+)[=!]", matchers)) <= {"job", *labels}, query
             known |= set(labels)
         used = re.findall(r"(?:by|on) \((.*?)\)", query)
-        used += re.findall(r"\{\{(\w+)\}\}", one.get("legendFormat", ""))
+        used += re.findall(r"\{\{(\w+)\}\}", mount.get("legendFormat", ""))
         assert {label for some in used for label in some.split(", ")} <= known, query

@@ -67,7 +67,9 @@ async def test_no_port_is_public_without_a_setting(tmp_path, monkeypatch):
     families, listen = [], socket.socket.listen
     async with managers(tmp_path, count=1) as cluster:
         monkeypatch.setattr(
-            socket.socket, "listen", lambda one, *n: families.append(one.family) or listen(one, *n)
+            socket.socket,
+            "listen",
+            lambda sock, *n: families.append(sock.family) or listen(sock, *n),
         )
         async with serving(cluster.members[0]) as backend, on_socket(backend) as http:
             assert 200 == (await http.get("/ui/")).status_code

@@ -172,7 +172,7 @@ async def test_input_of_many_small_parts_is_parsed_in_portions(tmp_path, monkeyp
         for wrong in (huge, b"nonsense\r\n\r\n"):
             assert b"its head has over 16,384 bytes" in await answer_to(address, wrong)
         await answer_to(address, post + b"no size\r\n")
-    assert [] == [one.message for one in caplog.records if one.name.startswith("uvicorn")]
+    assert [] == [record.message for record in caplog.records if record.name.startswith("uvicorn")]
 
 
 async def test_slow_callers_are_cut_off(tmp_path, monkeypatch):

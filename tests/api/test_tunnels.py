@@ -41,7 +41,9 @@ async def viewer_of(cluster: Managers) -> AsyncIterator[Client]:
     await leader.propose(PutClientKey(name="anna", public_key=pair.public, access=access))
     for member in cluster.members:
         await member.read()
-    async with connected(pair, name="anna", managers=[one.peer for one in cluster.members]) as one:
+    async with connected(
+        pair, name="anna", managers=[manager.peer for manager in cluster.members]
+    ) as one:
         yield one
 
 

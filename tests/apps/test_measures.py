@@ -105,7 +105,11 @@ def test_the_mirror_has_each_image_that_an_app_runs(app):
     assert "image" not in app.text_of(ADDED_FILE)
     for image in (app.image, app.next_image, app.bad_image):
         services = yaml.safe_load(app.vendor_file(image))["services"].values()
-        assert {image} <= {one["image"] for one in services} <= {*images.PLANS, mirror.POSTGRES}
+        assert (
+            {image}
+            <= {service["image"] for service in services}
+            <= {*images.PLANS, mirror.POSTGRES}
+        )
 
 
 @pytest.mark.parametrize(
@@ -119,7 +123,7 @@ def test_a_reported_loss_is_read_from_the_clusters_words(lost_ms, expected_s):
 def test_a_later_move_without_loss_hides_no_loss():
     lossy = "b has taken shop_data over from a, with a loss of at most 13 s of writes"
     moved = "c has taken shop_data over from b (a task kept failing there), without loss"
-    assert [None, 0, 13] == [claims.loss_s(one) for one in ([], [moved], [lossy, moved])]
+    assert [None, 0, 13] == [claims.loss_s(lines) for lines in ([], [moved], [lossy, moved])]
 
 
 @pytest.mark.parametrize(
@@ -168,7 +172,7 @@ def test_a_cut_breaks_the_promise_in_each_of_these_ways(changes, expected):
         is_judged=True,
     )
     measures = [Measure(step=OWN_START, app="wp", back_s=5), evolve(cut, **changes)]
-    assert [f"cut a: wp {one}" for one in expected] == breaches(measures)
+    assert [f"cut a: wp {text}" for text in expected] == breaches(measures)
 
 
 def test_a_planned_step_may_take_time_but_no_request():

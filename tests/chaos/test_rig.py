@@ -141,7 +141,9 @@ def test_what_a_killed_run_has_left_is_removed_by_the_next_and_nothing_else() ->
         assert not is_alive(name)
         with ThreadPoolExecutor() as threads:
             swept = [threads.submit(sweep) for _ in range(4)]
-        assert sum(name in one.result() for one in swept) <= 1  # another test may have been first
+        assert (
+            sum(name in sweep.result() for sweep in swept) <= 1
+        )  # another test may have been first
         assert name not in runs()
         assert [] == list(NAMESPACES.glob(f"*{name}*"))
         assert not (RUNS / name).exists()

@@ -69,7 +69,7 @@ async def test_a_planted_bug_is_found() -> None:
         if verdict.kept is not None:
             assert (verdict.kept / "history-0.jsonl").exists(), "what shows it is kept"
             shutil.rmtree(verdict.kept)
-        if all(any(judge in one for one in reported) for judge in BOTH_JUDGES):
+        if all(any(judge in line for line in reported) for judge in BOTH_JUDGES):
             return
     pytest.fail(f"not found by both judges: {reported}")
 

@@ -89,7 +89,7 @@ class Elections:
     def _pauses_logged_s(self) -> float:
         """Return the pauses that managers saw before elections. The kernel's counters lack those
         of a whole virtual machine."""
-        logs = "".join(one.log.read_text() for one in self._arena.cluster.managers.values())
+        logs = "".join(manager.log.read_text() for manager in self._arena.cluster.managers.values())
         pauses = map(float, re.findall(r"longest_pause_s=(\S+)", logs))
         return sum(pause_s for pause_s in pauses if pause_s > STALL_S)
 

@@ -154,7 +154,7 @@ def test_a_plan_shows_the_changes_of_the_setting_and_keeps_the_replicas(client, 
 
 def steps_for(client, capsys, load: str) -> list[str]:
     found = json.loads(run(client, capsys, f"simulate --load {load} -o json").out)
-    return [one["message"] for one in found["timeline"] if one["kind"] == "autoscale"]
+    return [event["message"] for event in found["timeline"] if event["kind"] == "autoscale"]
 
 
 def test_a_simulated_load_says_when_replicas_find_no_node(client, capsys):

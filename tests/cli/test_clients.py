@@ -37,7 +37,7 @@ def client(tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def access_of(client: FakeClient, name: str) -> Access:
-    (member,) = [one for one in client.view.members.values() if one.name == name]
+    (member,) = [member for member in client.view.members.values() if member.name == name]
     return member.access
 
 

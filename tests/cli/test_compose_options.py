@@ -31,7 +31,7 @@ def ours(*words):
         if (command := command.get_command(context, word)) is None:
             return None
         context = typer.Context(command, parent=context)
-    return {name for one in command.params for name in (*one.opts, *one.secondary_opts)}
+    return {name for param in command.params for name in (*param.opts, *param.secondary_opts)}
 
 
 @pytest.mark.slow

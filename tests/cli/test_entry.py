@@ -178,7 +178,7 @@ def test_a_constraint_that_no_node_meets_is_refused(user: User) -> None:
 
 
 def test_a_middleware_that_a_route_needs_cannot_be_dropped(user: User) -> None:
-    first, second = (f"--label=traefik.http.middlewares.{one}.compress=true" for one in "ab")
+    first, second = (f"--label=traefik.http.middlewares.{name}.compress=true" for name in "ab")
     user.enable(first)
     user.deploy(LABELS.replace("]", ", traefik.http.routers.r.middlewares=a]"))
     assert "shop_web: router r: no label defines" in user.enable(second, fails=True)

@@ -111,7 +111,7 @@ def test_what_the_leader_wrote_down_is_told_once_and_with_its_reason() -> None:
         verdict = SetNodeState(node_id=n1, state=state, message=f"{event}!")
         view = then(view, Batch(commands=(verdict, *node_events(view, [verdict]))))
     view = then(view, leads(n1, Term(7)))
-    found = [(one.event, one.message) for one in past(view) if one.name == "n1"]
+    found = [(event.event, event.message) for event in past(view) if event.name == "n1"]
     assert [("down", "down!"), ("ready", "ready!"), ("leader", "it has led since term 7")] == found
 
 
@@ -133,19 +133,19 @@ def test_a_node_that_came_back_was_down_all_the_same() -> None:
 
 def test_a_task_and_its_unnamed_volumes_were_lost_though_their_node_came_back() -> None:
     view = shop()
-    [task] = [one for one in view.tasks.values() if one.is_live]
+    [task] = [task for task in view.tasks.values() if task.is_live]
     assert task.node_id is not None
     runs = evolve(task.status, state=TaskState.RUNNING, has_unnamed_volumes=True)
     ended = evolve(runs, state=TaskState.FAILED, message="it was stopped")
     first, last = (
-        ReportTasks(node_id=task.node_id, reports=(TaskReport(task_id=task.id, status=one),))
-        for one in (runs, ended)
+        ReportTasks(node_id=task.node_id, reports=(TaskReport(task_id=task.id, status=status),))
+        for status in (runs, ended)
     )
     view = then(view, first, LoseTask(task_id=task.id, message="overwritten"), last)
     assert [
         "lost on n2: node n2 is down, and its unnamed volumes with it; "
         "back again, n2 reported: it was stopped"
-    ] == [one.words for one in past(view) if one.event == "lost"]
+    ] == [event.words for event in past(view) if event.event == "lost"]
 
 
 def test_nothing_happened_between_a_view_and_itself() -> None:

@@ -73,11 +73,12 @@ async def test_the_written_file_describes_the_services_that_run(tmp_path):
     assert (("CMD", "true"), 5) == (now.task.healthcheck.test, now.task.healthcheck.interval_s)
     assert was.task.restart.condition is now.task.restart.condition
     assert ["host"] == [
-        one.task.network_mode.value for one in loaded((folder / "swarm.yml").read_text()).services
+        service.task.network_mode.value
+        for service in loaded((folder / "swarm.yml").read_text()).services
     ]
     assert (2, 90) == (now.update.parallelism, now.update.delay_s)
-    assert [("data", True)] == [(one.source, one.read_only) for one in now.task.mounts]
-    assert ["shop_front"] == [one.name for one in now.task.networks]
+    assert [("data", True)] == [(mount.source, mount.read_only) for mount in now.task.mounts]
+    assert ["shop_front"] == [network.name for network in now.task.networks]
     assert "refuses" not in (folder / TODO).read_text()
 
 

@@ -49,8 +49,8 @@ def client() -> FakeClient:
     link = Mock(call=AsyncMock(return_value=Reply(None, (codec.encode([]),))))
     link.stream.side_effect = NotFound("no log is kept")
     client.reach = AsyncMock(return_value=link)
-    for number, one in enumerate(chosen_tasks(client.view, ["shop_web", "shop_api"])):
-        client.written[one.id] = [
+    for number, each_task in enumerate(chosen_tasks(client.view, ["shop_web", "shop_api"])):
+        client.written[each_task.id] = [
             TaskLines(
                 stream="stdout",
                 lines=(f"{number} first", f"{number} second"),

@@ -198,13 +198,15 @@ def test_a_test_runs_each_block_of_commands_in_the_guide() -> None:
 @pytest.mark.parametrize("topic", PARTS["Guide"])
 def test_the_guide_shows_the_output_of_its_commands(topic: str) -> None:
     """The test that follows a block without output checks that it is silent."""
-    blocks = [one for blocks in sections(topic).values() for one in blocks if one.has_commands]
-    speaking = [one for one in blocks if re.search(r"\b(meshswarm|curl) ", one.text)]
-    assert [] == [one.text for one in speaking if not one.output.strip(".\n")]
+    blocks = [
+        block for blocks in sections(topic).values() for block in blocks if block.has_commands
+    ]
+    speaking = [block for block in blocks if re.search(r"\b(meshswarm|curl) ", block.text)]
+    assert [] == [block.text for block in speaking if not block.output.strip(".\n")]
 
 
 def test_the_guide_deploys_the_file_of_wordpress_without_its_port_for_plain_http() -> None:
-    files = {one.file: one.text for one in sections("servers")["Deploy WordPress"]}
+    files = {block.file: block.text for block in sections("servers")["Deploy WordPress"]}
     usual = (ROOT / "tools/apps/projects/wordpress/compose.yaml").read_text()
     assert usual.replace("    ports:\n      - 8080:80\n", "") == files["compose.yaml"]
     assert "ports" not in files["compose.yaml"]
@@ -212,9 +214,11 @@ def test_the_guide_deploys_the_file_of_wordpress_without_its_port_for_plain_http
 
 @pytest.mark.parametrize("topic", PARTS["Guide"])
 def test_the_guide_runs_neither_docker_nor_restic(topic: str) -> None:
-    blocks = [one for blocks in sections(topic).values() for one in blocks if one.has_commands]
+    blocks = [
+        block for blocks in sections(topic).values() for block in blocks if block.has_commands
+    ]
     assert len(blocks) == len(re.findall(r"^ *```\n(?!\n|\Z)", PAGES[topic], re.MULTILINE))
-    assert [] == [one for one in blocks if re.search(r"(?<![\w-])(docker|restic) ", one.text)]
+    assert [] == [block for block in blocks if re.search(r"(?<![\w-])(docker|restic) ", block.text)]
 
 
 @pytest.mark.parametrize("former", SECTIONS)

@@ -37,7 +37,7 @@ def test_a_drain_is_proposed_with_its_deadline() -> None:
     n1 = client.view.node_named("n1")
     assert n1 is not None
     assert (Availability.DRAIN, n1.drain_by_ms) == (n1.availability, client.view.clock_ms + 600_000)
-    assert [UpdateNode] == [type(one) for one in client.proposed]
+    assert [UpdateNode] == [type(command) for command in client.proposed]
 
 
 def test_pause_and_activate_do_not_wait(capsys: Capture) -> None:
@@ -116,7 +116,7 @@ def test_rebalancing_marks_the_tasks_of_the_plan() -> None:
     assert 0 == main(["rebalance", "--detach"], connect=client.connect)
     (command,) = client.proposed
     assert isinstance(command, MoveTasks)
-    assert 2 == len(command.task_ids) == sum(one.leaves for one in client.view.tasks.values())
+    assert 2 == len(command.task_ids) == sum(task.leaves for task in client.view.tasks.values())
 
 
 def test_a_balanced_cluster_says_so(capsys: Capture) -> None:

@@ -104,7 +104,7 @@ def test_the_slot_of_an_unknown_service_is_no_id(find):
 def test_a_short_word_shows_a_task_but_enters_none(text):
     n1, db = node("n1"), service("shop_db")
     cluster = view([n1], [db], [task(db, 1, n1, id="apiabcde")])
-    assert [one.id for one in chosen_tasks(cluster, [text])] == ["apiabcde"]
+    assert [task.id for task in chosen_tasks(cluster, [text])] == ["apiabcde"]
     with pytest.raises(NotFound, match="there is no service, slot or task"):
         running_task(cluster, text)
 

@@ -46,7 +46,9 @@ def cluster(tmp_path, capsys, monkeypatch):
 
 
 def options_of(command):
-    return {name for one in COMMANDS[command]["params"] for name in one["names"] if name[0] == "-"}
+    return {
+        name for param in COMMANDS[command]["params"] for name in param["names"] if name[0] == "-"
+    }
 
 
 def test_the_first_screen_has_at_most_25_commands_and_help_has_all(cluster):
@@ -57,12 +59,14 @@ def test_the_first_screen_has_at_most_25_commands_and_help_has_all(cluster):
     assert {"up", "why"} <= shown("--help")
     assert "Every day:" == next(line for line in cluster.out.splitlines() if line.endswith(":"))
     assert len(shown("--help")) <= 25
-    assert {*OTHER_NAMES, *(one for one in COMMANDS if " " not in one)} == shown("help --all")
+    assert {*OTHER_NAMES, *(command for command in COMMANDS if " " not in command)} == shown(
+        "help --all"
+    )
     assert not {"ps", "logs", "rollback"} & shown("service --help")
 
 
 @pytest.mark.parametrize(
-    ("other", "taught"), [one for one in OTHER_NAMES.items() if not one[0].startswith("volume")]
+    ("other", "taught"), [pair for pair in OTHER_NAMES.items() if not pair[0].startswith("volume")]
 )
 def test_the_taught_command_has_all_options_of_its_other_names(other, taught):
     assert set() == options_of(other) - options_of(taught.split()[0])
@@ -70,7 +74,7 @@ def test_the_taught_command_has_all_options_of_its_other_names(other, taught):
 
 @pytest.mark.parametrize("spelling", SPELLINGS)
 def test_options_that_mean_the_same_are_spelled_the_same(spelling):
-    names = ((path, one["names"]) for path in COMMANDS for one in COMMANDS[path]["params"])
+    names = ((path, param["names"]) for path in COMMANDS for param in COMMANDS[path]["params"])
     meant = [(path, some) for path, some in names if SPELLINGS[spelling].intersection(some)]
     assert meant
     assert [] == [path for path, some in meant if spelling not in some]
@@ -78,7 +82,7 @@ def test_options_that_mean_the_same_are_spelled_the_same(spelling):
 
 def test_the_command_line_proposes_nothing():
     files = OUTLINE.parent.rglob("*.py")
-    assert [] == [one.name for one in files if re.search(r"\.propose\w*\(", one.read_text())]
+    assert [] == [file.name for file in files if re.search(r"\.propose\w*\(", file.read_text())]
 
 
 def test_each_button_names_an_action():
@@ -155,7 +159,7 @@ def test_a_plan_refuses_what_a_limited_key_may_not_deploy(cluster):
 @pytest.mark.parametrize("rollback", ["rollback", "rollback web"])
 def test_a_plain_up_does_not_bring_a_rejected_build_back(cluster, rollback):
     blobs = (Blob(digest=f"sha256:{digit * 64}", size=1) for digit in "12")
-    good, bad = (Manifest(config=one, layers=(), platform="linux/amd64") for one in blobs)
+    good, bad = (Manifest(config=blob, layers=(), platform="linux/amd64") for blob in blobs)
     for image in (good, bad):
         cluster.apply(PutImage(manifest=image, nodes=("idn1",)))
         cluster.apply(NameImage(digest=image.digest, name="web", stack="t"))

@@ -28,7 +28,7 @@ def completions(root, client, words, incomplete):
         words,
         incomplete,
     )
-    return [(one.value, one.help) for one in found]
+    return [(path.value, path.help) for path in found]
 
 
 @pytest.mark.slow
@@ -42,7 +42,9 @@ def test_all_commands_options_and_values_are_completed_as_by_the_real_commands()
     assert [("shop_web", None)] == completions(root, client, ["service", "ps"], "sh")
     for path, command in [("", root), *outline.walk("", root)]:
         asked = [([], ""), ([], "-"), (["x"], "")]
-        asked += [([one.opts[0]], "") for one in command.params if one.opts[0].startswith("-")]
+        asked += [
+            ([param.opts[0]], "") for param in command.params if param.opts[0].startswith("-")
+        ]
         for words, incomplete in asked:
             line = ([*path.split(), *words], incomplete)
             assert completions(real, client, *line) == completions(root, client, *line), line

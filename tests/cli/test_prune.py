@@ -86,7 +86,7 @@ def effects(item: Item, *, named: bool = True) -> list[str]:
     found = unused(
         view, Needs(view), view.nodes[N1], [item], local_images=False, named_volumes=named
     )
-    return [one.effect for one in found]
+    return [finding.effect for finding in found]
 
 
 def check(item: Item, access: Access = ADMIN, *, force: bool = False) -> None:
@@ -199,7 +199,7 @@ def test_a_restored_volume_is_listed_without_a_service() -> None:
     hold = HoldVolumes(service="data", slot=RESTORED, node_id=N1, names=("data",), placed_at=0)
     copies = ClusterVolumes(then(two_nodes(), hold), {N1: [volume("data")]})
     assert [(row["name"], row["service"]) for row in copies.listing().rows] == [("data", "")]
-    assert [copies.document(one)["slots"] for one in copies.named("data")] == [[]]
+    assert [copies.document(copy)["slots"] for copy in copies.named("data")] == [[]]
 
 
 def test_a_slot_from_the_list_is_not_taken_for_a_volume() -> None:

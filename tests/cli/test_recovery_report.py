@@ -30,7 +30,7 @@ def silent(name: str) -> Answer:
 
 
 def outlook(*answers: Answer, commit: int = 99, view: View = STATE, **fields: Any) -> Outlook:
-    others = tuple(sorted(one.name for one in answers))
+    others = tuple(sorted(answer.name for answer in answers))
     survivor = Survivor(
         view=view,
         conf=ConfState((NodeId("n1"),)),

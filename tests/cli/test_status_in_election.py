@@ -13,7 +13,7 @@ from tests.support.fake_cluster import FakeClient, cluster_of, managers
 
 
 def reporting(answers, **fields):
-    return [evolve(one, status=evolve(one.status, **fields)) for one in answers]
+    return [evolve(answer, status=evolve(answer.status, **fields)) for answer in answers]
 
 
 NAMES = ("n1", "n2", "n3")
@@ -47,7 +47,9 @@ def test_a_first_start_with_all_managers_asks_for_no_more():
 
 
 def test_a_minority_is_told_at_once_to_start_the_others():
-    silent = (evolve(one, status=None, error=Unavailable("no answer")) for one in ELECTING[1:])
+    silent = (
+        evolve(manager, status=None, error=Unavailable("no answer")) for manager in ELECTING[1:]
+    )
     answers = [ELECTING[0], *silent]
     assert (False, NO_QUORUM) == (may_elect(answers), without_leader(answers)[1])
 

@@ -76,8 +76,8 @@ def parameters() -> Iterator[tuple[str, str]]:
         path, command = waiting.pop()
         below = getattr(command, "commands", {})
         waiting += [(f"{path} {name}", child) for name, child in below.items()]
-        shown = [one for one in command.params if not getattr(one, "hidden", command.hidden)]
-        yield from ((f"{path} {one.name}", one.help or "") for one in shown)
+        shown = [param for param in command.params if not getattr(param, "hidden", command.hidden)]
+        yield from ((f"{path} {parameter.name}", parameter.help or "") for parameter in shown)
 
 
 def test_the_help_of_every_option_is_a_sentence() -> None:
@@ -288,7 +288,7 @@ def test_the_words_of_other_tools_lead_to_commands_that_there_are(typed: str, me
     command: Any = ROOT_COMMAND
     for word in words[1:]:
         command = command.commands[word]
-    options = {"--help", *(name for one in command.params for name in one.opts)}
+    options = {"--help", *(name for param in command.params for name in param.opts)}
     assert set(re.findall(r" (-[a-z-]+)", meant)) <= options
 
 

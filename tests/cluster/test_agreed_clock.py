@@ -112,4 +112,4 @@ def test_a_time_server_or_another_manager_is_a_second_witness():
     clusters = Voters(a=0), Voters(is_kept=True, a=0), Voters(a=0, b=0)
     for voters in clusters:
         voters.errors_during(1)
-    assert [False, True, True] == [one.clock.has_second_witness for one in clusters]
+    assert [False, True, True] == [cluster.clock.has_second_witness for cluster in clusters]

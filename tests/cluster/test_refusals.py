@@ -231,7 +231,7 @@ async def test_a_refused_command_does_not_take_others_with_it(tmp_path: Path) ->
         ):
             wanted = [PutConfig(name=f"c{number}", data=b"") for number in range(5)]
             wanted.insert(3, sample(UpdateNode))
-            tasks = [group.create_task(_result_of(client, one)) for one in wanted]
+            tasks = [group.create_task(_result_of(client, command)) for command in wanted]
             assert ["", "", "", "denied", "", ""] == [await task for task in tasks]
 
 
@@ -284,12 +284,12 @@ async def test_foreign_false_and_broken_messages_are_counted_and_disturb_nobody(
 ) -> None:
     async with undisturbed(tmp_path) as (cluster, leader):
         other = next(member for member in cluster.members if member is not leader)
-        for one in senders(leader, other):
-            name, before = name_of(one.claims or one.pair), dropped(leader, one.cause)
-            with stranger(leader.address, leader.keys.public, one.pair, name) as raw:
-                if one.cause != "refused_key":  # such a connection never takes a message
-                    await push(raw, one.frames)
-                await until(lambda cause=one.cause, past=before: past < dropped(leader, cause))
+        for sender in senders(leader, other):
+            name, before = name_of(sender.claims or sender.pair), dropped(leader, sender.cause)
+            with stranger(leader.address, leader.keys.public, sender.pair, name) as raw:
+                if sender.cause != "refused_key":  # such a connection never takes a message
+                    await push(raw, sender.frames)
+                await until(lambda cause=sender.cause, past=before: past < dropped(leader, cause))
 
 
 @pytest.mark.parametrize("role", [PeerRole.WORKER, PeerRole.CLIENT])
@@ -316,7 +316,7 @@ async def test_a_revoked_token_lets_nobody_in(
     async with undisturbed(tmp_path) as (_, leader):
         assert leader.endpoint is not None
         revoked, other = (TokenContent.new([leader.peer]) for _ in range(2))
-        await propose(leader, *(one.command(NodeRole.MANAGER) for one in (revoked, other)))
+        await propose(leader, *(token.command(NodeRole.MANAGER) for token in (revoked, other)))
         await propose(leader, RevokeJoinToken(token_id=revoked.id))
         with pytest.raises(Denied, match="no such join token: it was revoked"):
             await join(revoked)
@@ -397,7 +397,7 @@ async def test_a_removed_node_and_a_removed_client_are_cut_off(tmp_path: Path) -
             await until(lambda: gone.issubset(leader.manager_node.driver.feed.view.members))
             # A valid token lets unknown keys connect, but not removed ones.
             await propose(leader, TokenContent.new(peers).command(NodeRole.WORKER))
-            await propose(leader, *(RemoveMember(member_id=one) for one in gone))
+            await propose(leader, *(RemoveMember(member_id=node_id) for node_id in gone))
             with pytest.raises(Denied, match="the key of admin was removed"):
                 await anext(watch)
             sites = [member.endpoint._site for member in cluster.members]

@@ -142,10 +142,14 @@ async def test_beside_a_manager_of_a_release_all_its_commands_pass_unchanged(
 ):
     restored = recovered(tmp_path, manager)
     await restored.journal.close()
-    entries = (one for one in restored.recovered.entries if one.kind is EntryKind.NORMAL)
-    commands = [decode_command(LogEntry.decoded(one.data).command) for one in entries if one.data]
+    entries = (entry for entry in restored.recovered.entries if entry.kind is EntryKind.NORMAL)
+    commands = [
+        decode_command(LogEntry.decoded(entry.data).command) for entry in entries if entry.data
+    ]
     assert len(commands) > 100
-    assert commands == [known_to(one, Behind(name="n2", version=release)) for one in commands]
+    assert commands == [
+        known_to(command, Behind(name="n2", version=release)) for command in commands
+    ]
 
 
 async def test_data_of_every_release_can_be_encrypted(release, manager, tmp_path):
@@ -231,6 +235,6 @@ def test_a_restore_leaves_alone_what_an_uninstall_has_left(backup, tmp_path, mon
     with monkeypatch.context() as patch:
         patch.setattr("meshswarm.features.backup.restoring.restore", fail)
         assert 6 == main(["cluster", "restore", backup, *place, *node])
-    assert left == sorted(one for one in data.rglob("*") if one.is_file())
+    assert left == sorted(path for path in data.rglob("*") if path.is_file())
     assert 0 == main(["cluster", "restore", backup, *place, *node])
     assert ["kept", "kept"] == [file.read_text() for file in left]

@@ -34,8 +34,8 @@ async def test_no_leader_writes_its_wrong_clock_into_a_new_log(tmp_path):
         await cluster.leads()
         await until(
             lambda: all(
-                len(one.manager_node.proposals.clock.agreed._readings) == 3
-                for one in cluster.members
+                len(member.manager_node.proposals.clock.agreed._readings) == 3
+                for member in cluster.members
             )
         )
         assert 0 == await days_ahead(cluster.members[0], "first")
@@ -60,11 +60,11 @@ async def test_a_log_that_is_ahead_returns_to_the_true_time(tmp_path, count):
         assert 40 == await days_ahead(leader, "during")
         for member in cluster.members:
             member.ahead_ms = 0
-        clocks = [one.manager_node.proposals.log_time_ms for one in cluster.members]
+        clocks = [manager.manager_node.proposals.log_time_ms for manager in cluster.members]
         await until(lambda: all(clock() < now_ms() + DAY_MS for clock in clocks))
         await leader.stop()
         leader.start()
         await until(lambda: leader.follows)
         assert 0 == await days_ahead(leader, "after")
         services = (await leader.read()).services.values()
-        assert {0} == {round((one.created_at_ms - now_ms()) / DAY_MS) for one in services}
+        assert {0} == {round((service.created_at_ms - now_ms()) / DAY_MS) for service in services}

@@ -191,7 +191,9 @@ def test_every_supported_attribute_reaches_the_model() -> None:
         files={".env": "TAG=1.28\nHOME_PAGE=/ignored", "web.env": "A=from file\nMODE=dev\nUNSET=1"},
     )
     usual = UpdatePolicy(trusts_health=True)
-    services = tuple(evolve(one, update=usual, rollback=usual) for one in FULL_SPEC.services)
+    services = tuple(
+        evolve(service, update=usual, rollback=usual) for service in FULL_SPEC.services
+    )
     assert evolve(FULL_SPEC, services=services) == result.spec
     assert () == result.warnings
 
@@ -374,7 +376,7 @@ def test_a_range_of_published_ports_for_one_port_publishes_the_first() -> None:
     made = loaded(in_service(f"ports: {ports}"))
     found = [(port.target, port.published) for port in made.spec.services[0].task.ports]
     assert [(80, 8000), (5, 1), (6, 7)] == found
-    assert 2 == sum("only the first port is published" in one for one in made.warnings)
+    assert 2 == sum("only the first port is published" in warning for warning in made.warnings)
 
 
 def test_a_process_needs_no_image_and_opens_its_own_ports() -> None:

@@ -27,4 +27,7 @@ FIRST, LAST = UpdateOrder.START_FIRST, UpdateOrder.STOP_FIRST
 )
 def test_the_order_of_updates_and_rollbacks(keys, order):
     [spec] = stack_of(web=keys).services
-    assert [in_effect(spec, one).order for one in (spec.update, spec.rollback)] == [order, order]
+    assert [in_effect(spec, update).order for update in (spec.update, spec.rollback)] == [
+        order,
+        order,
+    ]

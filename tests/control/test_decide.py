@@ -34,7 +34,7 @@ def visited(monkeypatch: pytest.MonkeyPatch) -> list[ServiceId]:
 
 def _whole() -> View:
     """200 services with both of their tasks running."""
-    tasks = [task(one, slot, host) for one in SERVICES for slot, host in ((1, N1), (2, N2))]
+    tasks = [task(service, slot, host) for service in SERVICES for slot, host in ((1, N1), (2, N2))]
     return view([N1, N2], SERVICES, tasks)
 
 
@@ -50,7 +50,7 @@ def test_nothing_changed_touches_nothing(visited: list[ServiceId]) -> None:
 
 def test_a_full_look_touches_everything_once(visited: list[ServiceId]) -> None:
     assert decided(_whole()).commands == ()
-    assert visited == [one.id for one in SERVICES]
+    assert visited == [service.id for service in SERVICES]
 
 
 def test_which_services_a_change_may_concern() -> None:

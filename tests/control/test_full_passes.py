@@ -43,8 +43,8 @@ def _settled(source, web, others=(), *, free_cpus, is_silent=False):
     world.view = view(nodes, [web, *others], tasks)
     world.silent = {source.name: 900_000} if is_silent else {}
     world.settle()
-    own = (one for one in world.view.tasks.values() if one.service_id == web.id and one.is_live)
-    return Counter(one.node_id for one in own if one.status.state is not TaskState.LOST)
+    own = (task for task in world.view.tasks.values() if task.service_id == web.id and task.is_live)
+    return Counter(task.node_id for task in own if task.status.state is not TaskState.LOST)
 
 
 @pytest.mark.parametrize("name", ["before", "yet-later"])
@@ -80,13 +80,17 @@ def test_many_important_tasks_that_fit_nowhere_do_not_hold_up_those_that_fit(pri
     web = service("web", replicas=40, priority=priority)
     low = service("low", replicas=0)
     world = World()
-    tasks = [task(one, slot + 1, N1) for one in (*large, web) for slot in range(one.spec.replicas)]
+    tasks = [
+        task(service, slot + 1, N1)
+        for service in (*large, web)
+        for slot in range(service.spec.replicas)
+    ]
     nodes = [N1, node("n2", cpus=0.5), node("n3", cpus=0.5)]
     world.view = view(nodes, [*large, web, low], tasks)
     world.silent = {"n1": 900_000}
     world.settle()
-    running = (one for one in world.view.tasks.values() if one.status.state is TaskState.RUNNING)
-    places = Counter((one.service_id == web.id, one.node_id == N1.id) for one in running)
+    running = (task for task in world.view.tasks.values() if task.status.state is TaskState.RUNNING)
+    places = Counter((task.service_id == web.id, task.node_id == N1.id) for task in running)
     assert {(False, True): 300, (True, False): 40} == places
 
 
@@ -113,13 +117,15 @@ def test_tasks_whose_sidecars_would_fill_the_pass_move_as_far_as_they_fit():
     db = service("db", reservations=ONE_CPU, replicas=260, **CONTAINER)
     sidecar = _sidecar("agent", replicas=260)
     mains = [task(db, slot + 1, N1) for slot in range(260)]
-    beside = [evolve(task(sidecar, one.slot, N1), network_task=one.id) for one in mains]
+    beside = [evolve(task(sidecar, main.slot, N1), network_task=main.id) for main in mains]
     world = World()
     nodes = [N1, node("n2", cpus=100), node("n3", cpus=0.5)]
     world.view, world.silent = view(nodes, [db, sidecar], mains + beside), {"n1": 900_000}
     world.settle()
-    own = (one for one in world.view.tasks.values() if one.service_id == db.id and one.is_live)
-    places = Counter(one.node_id for one in own if one.status.state is not TaskState.LOST)
+    own = (task for task in world.view.tasks.values() if task.service_id == db.id and task.is_live)
+    places = Counter(
+        address.node_id for address in own if address.status.state is not TaskState.LOST
+    )
     assert {"id-n1": 160, "id-n2": 100} == places
 
 
@@ -127,10 +133,10 @@ def test_a_global_service_on_many_nodes_is_updated_all_at_once():
     nodes = [node(f"n{number}") for number in range(MAX_COMMANDS + 1)]
     agent = service("agent", mode=Mode.GLOBAL, update=UpdatePolicy(parallelism=0))
     world = World()
-    world.view = view(nodes, [agent], [task(agent, 0, one) for one in nodes])
+    world.view = view(nodes, [agent], [task(agent, 0, node) for node in nodes])
     newer = evolve(agent.spec, task=evolve(agent.spec.task, reservations=ONE_CPU))
     assert "" == world.do(PutService(spec=newer))
-    assert len(nodes) == sum(one.revision == 2 for one in world.view.tasks.values())
+    assert len(nodes) == sum(task.revision == 2 for task in world.view.tasks.values())
 
 
 @pytest.mark.parametrize(("cpus", "moved"), [(0.5, 0), (1, 1), (2, 2)])
@@ -140,17 +146,17 @@ def test_a_task_whose_sidecars_alone_overfill_a_pass_moves_only_if_it_fits(cpus,
     cache, db = service("cache", **needs), service("db", **needs)
     agents = [_sidecar(f"a{i}", priority=1) for i in range(FEW)]
     main, rival = task(db, 1, N1, id="b"), task(cache, 1, N1, id="c")
-    beside = [evolve(task(one, 1, N1), network_task=main.id) for one in agents]
+    beside = [evolve(task(agent, 1, N1), network_task=main.id) for agent in agents]
     nodes = [N1, node("n2", cpus=cpus), node("n3", cpus=0.5)]
     world = World()
     services = [cache, db, *agents, service("low", replicas=0)]
     world.view = view(nodes, services, [main, rival, *beside])
     world.silent, world.most = {"n1": 900_000}, FEW
     world.settle()
-    live = [one for one in world.view.tasks.values() if one.is_live]
-    place = {one.service_id: one.node_id for one in live}
+    live = [task for task in world.view.tasks.values() if task.is_live]
+    place = {task.service_id: task.node_id for task in live}
     assert Counter({"id-n1": 2 - moved, "id-n2": moved}) == Counter([place[db.id], place[cache.id]])
-    assert {place[db.id]: len(agents)} == Counter(place[one.id] for one in agents)
+    assert {place[db.id]: len(agents)} == Counter(place[agent.id] for agent in agents)
 
 
 @pytest.mark.parametrize("main_id", ["a-first", "z-last"])
@@ -159,11 +165,11 @@ def test_a_task_whose_sidecars_overfill_a_pass_gets_its_successor_in_that_pass(m
     dead, db = evolve(N1, state=NodeState.DOWN), service("db", reservations=ONE_CPU, **CONTAINER)
     agents = [_sidecar(f"a{i}") for i in range(FEW)]
     main = task(db, 1, dead, id=main_id)
-    beside = [evolve(task(one, 1, dead), network_task=main.id) for one in agents]
+    beside = [evolve(task(agent, 1, dead), network_task=main.id) for agent in agents]
     before = view([dead, node("n2", cpus=1)], [db, *agents], [main, *beside])
     decision = decided(before, silent={"n1": 900_000}, most=FEW)
-    live = (one for one in carried_out(before, decision).tasks.values() if one.is_live)
-    assert ["id-n2"] == [one.node_id for one in live if one.service_id == db.id]
+    live = (task for task in carried_out(before, decision).tasks.values() if task.is_live)
+    assert ["id-n2"] == [task.node_id for task in live if task.service_id == db.id]
     assert len(decision.commands) <= FEW
 
 
@@ -174,8 +180,8 @@ def test_a_task_gets_its_successor_before_the_services_that_its_loss_lets_start(
     nodes = [node(f"x{number}", cpus=1) for number in range(MAX_COMMANDS // 10)]
     before = view([dead, *nodes], [db, *agents], [task(db, 1, dead, health=Health.STARTING)])
     tasks = carried_out(before, decided(before, silent={"n1": 900_000})).tasks_of(db.id)
-    (successor,) = (one for one in tasks if one.is_live)
-    assert successor.node_id in {one.id for one in nodes}
+    (successor,) = (task for task in tasks if task.is_live)
+    assert successor.node_id in {node.id for node in nodes}
 
 
 def test_a_sidecar_gets_the_resources_that_its_main_container_was_placed_for():
@@ -190,4 +196,4 @@ def test_a_sidecar_gets_the_resources_that_its_main_container_was_placed_for():
     world.silent = {"n1": 900_000}
     world.view = carried_out(before, decided(before, silent=world.silent))
     assert "" == world.do(PutService(spec=evolve(cache.spec, replicas=1)))
-    assert ["id-n2"] == [one.node_id for one in world.view.tasks_of(exporter.id) if one.is_live]
+    assert ["id-n2"] == [task.node_id for task in world.view.tasks_of(exporter.id) if task.is_live]

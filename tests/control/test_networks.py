@@ -51,14 +51,18 @@ def after_step(view: View, step: ServiceSpec | str | int | Wire) -> View:
 
 def check(before: View, view: View) -> None:
     used = [pair for task in view.tasks.values() for pair in task.held_addresses.items()]
-    assert set(used) == {(name, one) for name, held in view.addresses.items() for one in held}
+    assert set(used) == {(name, key) for name, held in view.addresses.items() for key in held}
     for row in view.networks.values():
         used += [(row.name, address) for address in row.services.values()]
         old = before.networks.get(row.name, row)
         assert old.subnet == row.subnet
-        assert all(old.services.get(key, one) == one for key, one in row.services.items())
+        assert all(
+            old.services.get(key, service) == service for key, service in row.services.items()
+        )
     assert len(used) == len({address for _, address in used})
-    assert all(IPv4Address(one) in IPv4Network(view.networks[name].subnet) for name, one in used)
+    assert all(
+        IPv4Address(address) in IPv4Network(view.networks[name].subnet) for name, address in used
+    )
     keys = [(Table.TASKS, key) for key in {*before.tasks, *view.tasks}]
     rows = [(Table.NETWORKS, key) for key in {*before.networks, *view.networks}]
     followed = follow(before, delta_of(view, [*keys, *rows], frozenset(Table)))
@@ -74,7 +78,9 @@ def test_no_address_is_given_twice_or_kept(
         before, view = view, running(after_step(view, step))
         check(before, view)
     assert view == decode_view(encode_view(view))
-    view = settled(then(view, *(RemoveService(service_id=one) for one in view.services)))
+    view = settled(
+        then(view, *(RemoveService(service_id=service_id) for service_id in view.services))
+    )
     assert ({}, {}) == (dict(view.networks), dict(view.addresses))
 
 

@@ -70,7 +70,7 @@ def test_a_move_that_is_given_up_just_as_it_ends_leaves_no_task_on_the_source():
     done = world.claim()
     world.now_ms += STALL_MS
     decision = decided(world.view, now_ms=world.now_ms)
-    assert [True] == [bool(one.failure) for one in of_kind(decision, AdvanceTransfer)]
+    assert [True] == [bool(command.failure) for command in of_kind(decision, AdvanceTransfer)]
     world.view = commit(commit(world.view, done).view, Batch(commands=decision.commands)).view
     world.settle()
     assert ["n2"] == world.places()
@@ -85,8 +85,8 @@ def test_a_pass_that_ends_early_gives_up_only_tasks_that_another_node_takes():
     )
     world.copying().silent["n1"] = 900_000
     world.settle()
-    tasks = [one for one in world.view.tasks.values() if one.service_id == web.id]
-    running = (one.node_id for one in tasks if one.status.state is TaskState.RUNNING)
+    tasks = [task for task in world.view.tasks.values() if task.service_id == web.id]
+    running = (task.node_id for task in tasks if task.status.state is TaskState.RUNNING)
     assert [N1.id, N1.id, others[0].id] == sorted(running)
 
 

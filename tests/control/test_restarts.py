@@ -58,7 +58,7 @@ def test_what_ran_runs_again(running, waiting, ending):
         world.deploy(*(service_spec(f"idle{n}", replicas=0) for n in range(earlier)), *specs)
         world.deploy(reserving(WAITING[waiting], 5))
         for _ in range(2):
-            assert {one.name for one in specs} == _end(world, *ending)
+            assert {spec.name for spec in specs} == _end(world, *ending)
             world.change_leader()
 
 

@@ -43,8 +43,8 @@ def test_everything_starts_anew_except_where_an_old_host_has_the_data() -> None:
         if not decision.commands:
             break
         state = carried_out(state, decision)
-    assert [NEW.id] == [one.node_id for one in state.tasks_of(web.id) if one.is_live]
-    assert NEW.id not in {one.node_id for one in state.tasks_of(db.id)}
+    assert [NEW.id] == [task.node_id for task in state.tasks_of(web.id) if task.is_live]
+    assert NEW.id not in {task.node_id for task in state.tasks_of(db.id)}
     (slot,) = why(state, state.services[db.id], NOW_MS).slots
     said = f"{slot}"
     assert "old-n1" in said

@@ -121,9 +121,9 @@ class ControllersSettle(RuleBasedStateMachine):
     def teardown(self) -> None:
         """Hosts are healed, and everything is redeployed so as to run: it all does."""
         world = self.world
-        for one in NODES:
-            world.revive(one)
-            world.propose(UpdateNode(node_id=one.id, availability=Availability.ACTIVE))
+        for each_node in NODES:
+            world.revive(each_node)
+            world.propose(UpdateNode(node_id=each_node.id, availability=Availability.ACTIVE))
         for service in world.view.sorted_services():
             task = evolve(
                 service.spec.task, environment={"CONTENT": "well"}, restart=RestartPolicy()
@@ -168,7 +168,7 @@ def test_a_mass_outage_ends_in_the_pass_that_gives_its_last_node_up() -> None:
     for _ in range(3):
         life.wait(400_000)
         life.controllers_rest()
-    assert {0} == {one.held_since_ms for one in life.world.view.nodes.values()}
+    assert {0} == {node.held_since_ms for node in life.world.view.nodes.values()}
 
 
 TestControllersSettle = ControllersSettle.TestCase

@@ -90,23 +90,23 @@ class PrioritiesSettle(ControllersSettle):
     @invariant()
     def no_node_is_promised_away_twice(self) -> None:
         for node in self.world.view.nodes.values():
-            live = [one for one in self.world.view.tasks_on(node.id) if one.is_live]
-            specs = [self.world.view.spec_of(one).task for one in live]
+            live = [task for task in self.world.view.tasks_on(node.id) if task.is_live]
+            specs = [self.world.view.spec_of(task).task for task in live]
             assert sum(spec.reservations.nano_cpus for spec in specs) <= 2_000_000_000
 
     def teardown(self) -> None:
         """Hosts are healed and budgets lifted: nobody waits whom lesser ones keep out."""
         world = self.world
-        for one in NODES:
-            world.revive(one)
-            world.propose(UpdateNode(node_id=one.id, availability=Availability.ACTIVE))
+        for node in NODES:
+            world.revive(node)
+            world.propose(UpdateNode(node_id=node.id, availability=Availability.ACTIVE))
         for service in world.view.sorted_services():
             task = evolve(service.spec.task, restart=RestartPolicy())
             world.propose(PutService(spec=evolve(service.spec, task=task, max_unavailable=None)))
         world.settle()
         for waiting in unplaced_tasks(world.view):
-            for one in world.view.sorted_nodes():
-                assert self._refuses(one, waiting), f"{one.name} would take {waiting.name}"
+            for node in world.view.sorted_nodes():
+                assert self._refuses(node, waiting), f"{node.name} would take {waiting.name}"
 
     def _refuses(self, node: Node, waiting: Task) -> bool:
         """Whether the node has no place for the task even without all that matters less."""

@@ -372,7 +372,7 @@ async def test_commands_that_hang_are_ended_and_hold_up_no_other(ground: DockerG
                     group.create_task(runtime.execute(T1, ("sleep", "4711"), 5.0))
                     for _ in range(MAX_STREAMS)
                 ]
-            assert {TIMED_OUT} == {one.result().code for one in hanging}
+            assert {TIMED_OUT} == {call.result().code for call in hanging}
         assert 0 == (await runtime.execute(T1, ("true",), 10.0)).code
         listed = await runtime.execute(T1, ("ps",), 10.0)
         assert "4711" not in listed.output

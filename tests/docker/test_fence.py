@@ -211,7 +211,7 @@ def test_renewals_and_a_new_watchdog_lose_no_packet(host: Fenced, box: Box) -> N
 def test_a_container_is_fenced_although_its_agent_dies_before_the_start(host: Fenced) -> None:
     in_time, late = host.create(), host.create()
     tasks = in_time.leased(LONG_MS), late.leased(0, T2)
-    host.hold(*(evolve(one, is_starting=True) for one in tasks))
+    host.hold(*(evolve(leased, is_starting=True) for leased in tasks))
     docker("start", in_time.id)
     subprocess.run(["docker", "start", late.id], capture_output=True, check=False)  # may fail
     eventually(has_ended(late))

@@ -184,4 +184,4 @@ async def test_files_without_a_time_get_the_present_one(engine, tmp_path, monkey
     async with seeds.sown(assignment(runs=spec), tmp_path):
         with tarfile.open(fileobj=io.BytesIO(b"".join(written))) as sent:
             assert files == {x.name.split("/")[-1]: sent.extractfile(x).read() for x in sent}
-            assert min(one.mtime for one in sent) >= int(archive.stat().st_mtime)
+            assert min(member.mtime for member in sent) >= int(archive.stat().st_mtime)

@@ -103,7 +103,9 @@ async def test_a_failed_hook_hides_no_earlier_warning(ground: DockerGround) -> N
         async with ground.running() as runtime:
             await runtime.prepare(relabelled)
             await runtime.start(T1)
-            held = await until(runtime, T1, lambda one: "post_start" in getattr(one, "warning", ""))
+            held = await until(
+                runtime, T1, lambda held: "post_start" in getattr(held, "warning", "")
+            )
             assert held is not None
             assert f"the volume {name} keeps the labels that it was made with" in held.warning
     finally:

@@ -46,7 +46,11 @@ def test_an_installation_comes_along_with_owners_and_links(tmp_path):
 
     def copies():
         mine = {"label": f"io.meshswarm.cluster={cluster}"}
-        return [one for one in engine.volumes.list(filters=mine) if "meshswarm-files" in one.name]
+        return [
+            volume
+            for volume in engine.volumes.list(filters=mine)
+            if "meshswarm-files" in volume.name
+        ]
 
     with closing(docker.from_env(use_context=False)) as engine, dev_cluster(tmp_path) as dev:
         old = engine.containers.run(

@@ -54,6 +54,6 @@ async def test_a_long_tail_is_not_collected_in_memory(ground: DockerGround) -> N
         await ended(runtime)
         texts: list[str] = []
         while texts != [str(number) for number in range(1_001, 3_001)]:
-            groups = [one async for one in runtime.logs(T1, follow=False, tail=2_000, since_ms=0)]
+            groups = [log async for log in runtime.logs(T1, follow=False, tail=2_000, since_ms=0)]
             texts = [line.text for group in groups for line in group]
         assert max(map(len, groups)) < 1_000

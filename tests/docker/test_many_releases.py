@@ -122,7 +122,7 @@ async def test_a_pulled_image_goes_a_week_after_its_last_use(tmp_path, ground, r
     digests, api = {kind: registry.publish(kind) for kind in kinds}, registry.api
 
     async def duties(held):
-        return Duties(obsolete=tuple(one for one in held if one != digests["needed"]))
+        return Duties(obsolete=tuple(key for key in held if key != digests["needed"]))
 
     with closing(ImageEngine("")) as engine:
         pulled = PulledImages(engine, SimpleNamespace(duties=duties), folder := tmp_path / "notes")

@@ -234,9 +234,9 @@ async def test_a_container_waits_until_its_network_is_the_only_one_of_that_name(
     with ThreadPoolExecutor(4) as threads:
         while len(ids) < 2:
             make = partial(ground.client.api.create_network, name, labels=labels)
-            ids += [one.result()["Id"] for one in [threads.submit(make) for _ in range(4)]]
-    for one in ids[2:]:
-        ground.client.api.remove_network(one)
+            ids += [future.result()["Id"] for future in [threads.submit(make) for _ in range(4)]]
+    for network_id in ids[2:]:
+        ground.client.api.remove_network(network_id)
     runs = ground.spec(SLEEP, networks=(NetworkUse(name=name, external=True),))
     async with ground.running() as runtime, asyncio.TaskGroup() as group:
         group.create_task(_removed_soon(ground, ids[1]), name="the other node")

@@ -28,7 +28,7 @@ async def test_a_one_off_has_no_ports_and_lives_as_long_as_its_pipe(ground):
             await runtime.stop(T1, kill=True)
             await ended(runtime)
             await runtime.one_offs.sweep()
-            assert [("running", [])] == [(one["State"], one["Ports"]) for one in one_offs(ground)]
+            assert [("running", [])] == [(off["State"], off["Ports"]) for off in one_offs(ground)]
         assert [] == one_offs(ground)
         async with runtime.pipe(T1, shell(SLEEP)), ground.running() as successor:
             await successor.one_offs.sweep()

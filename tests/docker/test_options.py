@@ -246,7 +246,7 @@ async def test_an_engine_takes_labelled_volumes_and_reserved_memory(ground: Dock
         spec = ground.spec(SLEEP, mounts=(mount,), reservations=reserved, unset_variables=("C",))
         found = ground.client.api.inspect_container(await started(runtime, spec))
     assert [("volume", "labelled", "/v")] == [
-        (one["Type"], one["Name"], one["Destination"]) for one in found["Mounts"]
+        (mount["Type"], mount["Name"], mount["Destination"]) for mount in found["Mounts"]
     ]
     assert 64 << 20 == found["HostConfig"]["MemoryReservation"]
     assert "C" in found["Config"]["Env"]

@@ -58,7 +58,9 @@ async def _lines(runtime: Runtime, tail: int | None = None) -> list[str]:
 def _left(ground: DockerGround) -> list[str]:
     """The names of this cluster's containers."""
     mine = {"label": f"io.meshswarm.cluster={ground.cluster}"}
-    return [one["Names"][0] for one in ground.client.api.containers(all=True, filters=mine)]
+    return [
+        container["Names"][0] for container in ground.client.api.containers(all=True, filters=mine)
+    ]
 
 
 async def test_they_run_in_order_on_the_tasks_volumes(ground: DockerGround) -> None:
@@ -124,7 +126,7 @@ pre_start:
 
 def _running(ground: DockerGround) -> list[str]:
     mine = {"label": f"io.meshswarm.cluster={ground.cluster}"}
-    return [str(one.name) for one in ground.client.containers.list(filters=mine)]
+    return [str(container.name) for container in ground.client.containers.list(filters=mine)]
 
 
 async def test_who_follows_the_log_sees_them_and_then_the_task(ground: DockerGround) -> None:

@@ -81,7 +81,9 @@ class Cluster:
         while True:
             news, self._news = tuple(self._news), []
             if news:
-                reports = tuple(TaskReport(task_id=one, status=status) for one, status in news)
+                reports = tuple(
+                    TaskReport(task_id=task_id, status=status) for task_id, status in news
+                )
                 self.do(ReportTasks(node_id=NODE, reports=reports))
             decision = decided(self._view)
             if decision.commands:

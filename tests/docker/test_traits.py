@@ -315,7 +315,7 @@ def test_a_container_is_created_in_all_networks_if_the_engine_can(
         files=Path("/files"),
     )
     endpoints = config["NetworkingConfig"]["EndpointsConfig"]
-    given = [one.get("MacAddress") or config["MacAddress"] for one in endpoints.values()]
+    given = [endpoint.get("MacAddress") or config["MacAddress"] for endpoint in endpoints.values()]
     assert [*macs.values()][:count] == given
 
 

@@ -178,7 +178,9 @@ async def test_a_named_volume_that_somebody_removed_is_waited_for(
     engine: FakeEngine, tmp_path: Path
 ) -> None:
     named = Mount(kind=MountKind.VOLUME, source="data-{{.Task.Slot}}", target="/data")
-    first, again = (wanted(one, slot=1, runs=docker_task(mounts=(named,))) for one in ("t1", "t2"))
+    first, again = (
+        wanted(name, slot=1, runs=docker_task(mounts=(named,))) for name in ("t1", "t2")
+    )
     async with Node(engine, tmp_path).running(first) as node:
         assert "" == (await node.says(TaskState.RUNNING)).message
         del engine.containers[FIRST], engine.volumes["data-1"]

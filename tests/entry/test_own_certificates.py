@@ -50,7 +50,7 @@ def test_a_common_name_counts_only_if_it_is_a_host_name():
 
 
 def test_a_certificate_ends_with_its_issuer_but_not_with_a_later_link():
-    issuer, stranger = (site_certificate(one, days=(-9, -1))[0] for one in ("*.a.test", "root"))
+    issuer, stranger = (site_certificate(host, days=(-9, -1))[0] for host in ("*.a.test", "root"))
     renewed = site_certificate("*.a.test")[0]
 
     def is_valid(*links):

@@ -162,7 +162,7 @@ def test_such_a_client_may_take_free_hosts_keep_its_labels_and_label_for_another
         ("Host(`a`) || Host(`b`)", "(Host(`a`))", "Host(`a`)"),
         ("Host(`a`, `b`) && Path(`/x`)", "Path(`/x`) && Host(`a`)", "Host(`a`) && Path(`/x`)"),
         ("Host(`a`)", "Host(`a`, `b`) && Path(`/x`)", ""),
-        ("Host(`a`)", " && ".join(f"Path(`/{one}`, `/x{one}`)" for one in range(50)), ""),
+        ("Host(`a`)", " && ".join(f"Path(`/{number}`, `/x{number}`)" for number in range(50)), ""),
     ],
     ids=["longer", "shorter", "with-path", "shared-by-path", "many-cases"],
 )
@@ -195,7 +195,7 @@ def test_a_wildcard_that_counts_on_the_resolver_of_its_entry_point_is_told(
 ) -> None:
     lines = ("routers.r.rule=Host(`*.a.org`)", "routers.r.entrypoints=websecure", *more)
     notes = site_of(labelled(*lines)).notes
-    assert [True] * is_warned == ["orders no certificate for *.a.org" in one for one in notes]
+    assert [True] * is_warned == ["orders no certificate for *.a.org" in note for note in notes]
 
 
 @pytest.mark.parametrize(

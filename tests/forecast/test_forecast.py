@@ -55,13 +55,13 @@ def asked(before: View, **question: object) -> Forecast:
 
 
 def reported(found: Forecast, name: str = "web") -> ServiceForecast:
-    [one] = [one for one in found.services if one.name == name]
+    [one] = [forecast for forecast in found.services if forecast.name == name]
     return one
 
 
 def kinds(found: Forecast) -> list[tuple[int, str, str | None]]:
     """What happened when, to whom."""
-    return [(one.at_ms, one.kind, one.slot or one.node) for one in found.timeline]
+    return [(event.at_ms, event.kind, event.slot or event.node) for event in found.timeline]
 
 
 def test_a_killed_nodes_task_moves_as_soon_as_the_node_counts_as_down() -> None:
@@ -121,7 +121,7 @@ def test_without_a_quorum_nothing_is_replaced() -> None:
     before = view([A, B, C], [WEB], WEB_TASKS)
     found = asked(before, killed=(B.id, C.id), managers=managers)
     assert [(0, "node"), (0, "node"), (0, "managers")] == [
-        (one.at_ms, one.kind) for one in found.timeline
+        (event.at_ms, event.kind) for event in found.timeline
     ]
     assert "1 of 3 managers are left, a quorum needs 2" in found.timeline[-1].message
     assert ["web.2", "web.3"] == [down.slot for down in reported(found).down]
@@ -175,7 +175,7 @@ def test_a_new_stack_is_rolled_out_as_its_policy_says() -> None:
     web = service("shop_web", stack="shop", replicas=2, update=first)
     before = view([A, B, C], [web], [task(web, 1, A), task(web, 2, B)])
     found = asked(before, commands=(PutStack(spec=stack),))
-    rolled = [one.message for one in found.timeline if one.kind == "rollout"]
+    rolled = [event.message for event in found.timeline if event.kind == "rollout"]
     assert ["is updating", "is completed"] == [
         text.split("rollout ")[1][:12].rstrip(":") for text in rolled
     ]
@@ -217,7 +217,7 @@ def test_what_is_done_is_neither_down_nor_missed() -> None:
 def test_a_node_that_is_down_already_stays_so() -> None:
     dead = node("c", role=NodeRole.WORKER, state=NodeState.DOWN)
     found = asked(view([A, B, dead], [WEB], WEB_TASKS[:2]), killed=(dead.id,))
-    assert "it is down already" in [one.message for one in found.timeline]
+    assert "it is down already" in [event.message for event in found.timeline]
     assert 3 == reported(found).serving
 
 
@@ -237,7 +237,7 @@ def test_a_run_that_was_over_before_is_none_of_what_follows(phase: RunPhase) -> 
     state = TaskState.COMPLETE if phase is RunPhase.COMPLETE else TaskState.FAILED
     run = Run(service_id=job.id, phase=phase, started_at_ms=1, ended_at_ms=2)
     before = view([A, B, C], [WEB, job], [*WEB_TASKS, task(job, 1, A, state)], runs=[run])
-    assert ["web"] == [one.name for one in asked(before, killed=(C.id,)).services]
+    assert ["web"] == [forecast.name for forecast in asked(before, killed=(C.id,)).services]
 
 
 def test_only_rollouts_that_have_an_end_before_them_are_told() -> None:
@@ -279,7 +279,7 @@ def test_a_job_is_carried_on_elsewhere_and_takes_as_long_as_before() -> None:
         task(job, 3, C, created_at_ms=NOW_MS - 1_000),
     ]
     found = asked(view([A, B, C], [job], tasks), killed=(C.id,))
-    ended = [(one.slot, one.node) for one in found.timeline if one.kind == "complete"]
+    ended = [(event.slot, event.node) for event in found.timeline if event.kind == "complete"]
     assert [("job.2", "b"), ("job.3", "a")] == sorted(ended)
     one = reported(found, "job")
     assert (0, 0, ()) == (one.longest_outage_ms, one.longest_short_ms, one.down)
@@ -323,15 +323,15 @@ def test_the_forecast_is_what_happens_then(victim: str) -> None:
     world.end()
     assert places(before) != places(after)
     expected = places(before)
-    for one in found.services:
-        expected |= {move.slot: move.to_node for move in one.moved}
+    for service_forecast in found.services:
+        expected |= {move.slot: move.to_node for move in service_forecast.moved}
     assert expected == places(after)
 
 
 def places(of: View) -> dict[str, str | None]:
     """The node of every slot."""
-    live = (one for one in of.tasks.values() if one.is_live)
-    return {f"{one.service_name}.{one.slot}": one.node_id for one in live}
+    live = (task for task in of.tasks.values() if task.is_live)
+    return {f"{task.service_name}.{task.slot}": task.node_id for task in live}
 
 
 def test_a_quiet_cluster_is_not_looked_at_again_and_again(

@@ -22,7 +22,7 @@ def test_the_steps_within_a_window_change_their_direction_at_most_once(metric):
 def test_the_rule_is_better_than_that_of_kubernetes_in_both_figures_on_most_traces(metric):
     won = {"steps", "ramps", "daily curve", "stuck sensor"}
     won |= {"rare bursts"} if metric is Metric.REQUESTS else set()
-    scores = compared((one for one in traces(100) if one.name in won), Plant(metric=metric))
+    scores = compared((trace for trace in traces(100) if trace.name in won), Plant(metric=metric))
     verdicts = {name: better_in(*zip(*pairs, strict=True)) for name, pairs in scores.items()}
     assert verdicts == dict.fromkeys(won, "both")
 
@@ -32,7 +32,7 @@ def test_a_near_tie_is_not_better():
         return [Score(short_s=short_s, replica_hours=hours, steps=())]
 
     ours = [scores(91, 98.1), scores(89, 98.1), scores(91, 97.9), scores(89, 97.9)]
-    assert [better_in(one, scores(100, 100)) for one in ours] == [
+    assert [better_in(network, scores(100, 100)) for network in ours] == [
         "neither",
         "time",
         "hours",

@@ -22,7 +22,7 @@ def test_a_standby_takes_over_with_its_present_lag():
     assert "the service is back after about 1" in db.standby[0]
     assert (1, "b") == (db.serving, db.moved[0].to_node)
     assert 12_500 < db.longest_outage_ms < 17_000
-    assert "the copy of data on c is in sync" in [one.message for one in found.timeline]
+    assert "the copy of data on c is in sync" in [event.message for event in found.timeline]
     assert B.id == end.volume_sets[world.row.id].primary
 
 
@@ -91,5 +91,5 @@ def test_a_deploy_begins_and_ends_a_standby(before):
         world, commands=(PutService(spec=plain if before == "standby" else kept),)
     )
     assert (1, ()) == (db.serving, db.down)
-    copies = [one.state for row in end.volume_sets.values() for one in row.standbys]
+    copies = [standby.state for row in end.volume_sets.values() for standby in row.standbys]
     assert ([] if before == "standby" else [CopyState.WHOLE]) == copies

@@ -30,12 +30,12 @@ def judged(world, lags=None, commands=(), **more):
 
 def brief(world, **more):
     (verdict,) = judged(world, **more)
-    return verdict.outcome.value, *(one.code.value for one in verdict.exceptions)
+    return verdict.outcome.value, *(error.code.value for error in verdict.exceptions)
 
 
 def with_db(*nodes, slow=()):
     world = StandbyWorld(*nodes)
-    world.slow.update(one.id for one in slow)
+    world.slow.update(task.id for task in slow)
     world.deploy(evolve(stateful("db", "data"), stack="shop"))
     return world
 
@@ -238,11 +238,11 @@ def test_a_large_cluster_says_that_it_has_no_verdict(monkeypatch):
 def test_a_forecast_has_only_the_stacks_that_can_affect_each_other():
     world, needs = StandbyWorld(), {"reservations": Resources(memory_bytes=1 << 20)}
     specs = stateful("a", "a"), stateful("b", "b", **needs), stateful("c", "c", **needs)
-    world.deploy(*(evolve(one, stack=one.name) for one in specs))
+    world.deploy(*(evolve(spec, stack=spec.name) for spec in specs))
     for stack, kept in (("a", {"a"}), ("b", {"b", "c"})):
         view = narrowed(world.view, [stack])
-        assert kept == {one.stack for one in view.tasks.values()}
-        assert kept == {one.names[0] for one in view.volume_sets.values()}
+        assert kept == {task.stack for task in view.tasks.values()}
+        assert kept == {group.names[0] for group in view.volume_sets.values()}
 
 
 def test_a_task_on_a_lost_server_does_not_count_as_working():

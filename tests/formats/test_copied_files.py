@@ -50,7 +50,7 @@ def test_nothing_is_reached_through_a_link(tmp_path, last):
     (tmp_path / "to").mkdir()
     with pytest.raises(tarfile.TarError, match="outside"):
         unpacked(tmp_path / "to", ("a", SYMTYPE, tmp_path), last)
-    assert {"own", "to"} == {one.name for one in tmp_path.iterdir()}
+    assert {"own", "to"} == {path.name for path in tmp_path.iterdir()}
     assert "mine" == (tmp_path / "own").read_text()
 
 
@@ -81,4 +81,4 @@ def test_a_private_folder_stays_private_and_a_present_one_keeps_its_mode(tmp_pat
         member = tarfile.TarInfo(name)
         member.type, member.mode = DIRTYPE, 0o500
         assert extract(None, member, tmp_path)
-    assert [0o700, 0o775] == [one.stat().st_mode & 0o777 for one in sorted(tmp_path.iterdir())]
+    assert [0o700, 0o775] == [path.stat().st_mode & 0o777 for path in sorted(tmp_path.iterdir())]

@@ -79,7 +79,10 @@ def test_numbers_and_layouts_are_those_of_the_headers():
     compiler = shlex.split(os.environ.get("CC", "cc"))
     if not shutil.which(compiler[0]):
         pytest.skip("there is no C compiler")
-    facts = [*NUMBERS.items(), *(x for name, one in LAYOUTS.items() for x in facts_of(name, *one))]
+    facts = [
+        *NUMBERS.items(),
+        *(x for name, layout in LAYOUTS.items() for x in facts_of(name, *layout)),
+    ]
     lines = [f"#include <{header}>" for header in HEADERS.split()]
     lines += [f'_Static_assert(({what}) == {value}, "{what}");' for what, value in facts]
     command = [*compiler, "-D_GNU_SOURCE", "-fsyntax-only", "-xc", "-"]

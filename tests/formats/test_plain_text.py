@@ -26,4 +26,6 @@ def test_sequences_go_and_words_stay(text, plain):
 
 @given(st.text(st.sampled_from("\x1b[]\\0;m\x07\x9b\x9d\r\n") | st.characters()))
 def test_no_control_character_is_left_in_a_line(text):
-    assert [] == [one for one in plain_line(text) if unicodedata.category(one) == "Cc"]
+    assert [] == [
+        character for character in plain_line(text) if unicodedata.category(character) == "Cc"
+    ]

@@ -169,7 +169,7 @@ def test_a_lost_leader_is_replaced_with_its_tasks_and_comes_back(tmp_path: Path)
         assert "n1" != dev.leader()
         eventually(lambda: _settled(dev, 3) and "n1" not in {t["node"] for t in dev.tasks("t_web")})
         assert "down" == {row["name"]: row["state"] for row in dev.rows("node", "ls")}["n1"]
-        assert [200, 200] == [browser.get(one).status_code for one in (page, link)]
+        assert [200, 200] == [browser.get(url).status_code for url in (page, link)]
         dev.run("service", "scale", "t_web=4")
         assert _settled(dev, 4)
         dev.dev("start", "n1")

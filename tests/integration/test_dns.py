@@ -76,7 +76,7 @@ def test_records_leave_a_lost_leader_and_the_provider_answers_challenges(tmp_pat
         eventually(lambda: visit(f"any.apps.{ZONE}").status == 200)
         eventually(lambda: visit().body == f"{CLIENT}, {HERE};{CLIENT};")
         eventually(lambda: visit(forwarded=f"{CLIENT}, 198.51.100.8").status == 403)
-        assert {(SHOP, "A", one, 60) for one in PUBLIC.values()} == server.rows()
+        assert {(SHOP, "A", address, 60) for address in PUBLIC.values()} == server.rows()
 
         dev.dev("kill", lost := dev.leader())
         left = [address for name, address in PUBLIC.items() if name != lost]
@@ -88,7 +88,7 @@ def test_records_leave_a_lost_leader_and_the_provider_answers_challenges(tmp_pat
 
         def codes() -> list[str]:
             status = json.loads(dev.try_("status", "-o", "json").stdout)
-            return [one["code"] for one in status["problems"]]
+            return [problem["code"] for problem in status["problems"]]
 
         eventually(lambda: "dns_failing" in codes())
         eventually(lambda: visit().status == 200)

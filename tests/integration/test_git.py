@@ -32,7 +32,7 @@ def state(dev):
 
 def all_take_part(dev):
     nodes = json.loads(dev.try_("cluster", "status", "-o", "json").stdout or "{}").get("nodes", ())
-    return ["Follower", "Follower", "Leader"] == sorted(str(one["raft_state"]) for one in nodes)
+    return ["Follower", "Follower", "Leader"] == sorted(str(node["raft_state"]) for node in nodes)
 
 
 def shop(version, command="exec sleep 1000", check="true"):
@@ -61,7 +61,7 @@ def test_pushes_over_ssh_are_deployed_or_undone(tmp_path):
 
         good = server.commit(shop(2) | {"shop/password": encrypted(PASSWORD, recipient)})
         dev.run("git", "sync")
-        assert [one["id"] for one in dev.tasks("shop_web")] == [task["id"]]
+        assert [task["id"] for task in dev.tasks("shop_web")] == [task["id"]]
 
         server.commit(shop(3, check="false"), message="Never becomes healthy")
         dev.run("git", "sync", "--detach")
@@ -112,7 +112,7 @@ def test_leaders_that_die_during_syncs_lose_no_commit_and_keep_the_order(tmp_pat
             server.url(),
             "--poll=1d",
             "--allow=process",
-            *(f"--path={one}" for one in stacks),
+            *(f"--path={stack}" for stack in stacks),
         )
         sync_s = time.monotonic() - began_s
         for stop, start in [("kill", "start")] * kills + [("pause", "resume")] * (kills // 2):

@@ -70,9 +70,9 @@ def test_restarted_managers_wait_for_the_key_and_their_tasks_go_on(tmp_path: Pat
         eventually(lambda: len(hosts.dev.tasks("t_web")) == 3)
         assert before == {task["runtime_id"] for task in hosts.dev.tasks("t_web")}
 
-        plain = [one.strip() for one in (key, new)]
-        secrets = [*map(str.encode, plain), *(decode(UNLOCK_KEY, one) for one in plain)]
-        assert [] == [path for one in secrets for path in files_with(one, tmp_path)]
+        plain = [line.strip() for line in (key, new)]
+        secrets = [*map(str.encode, plain), *(decode(UNLOCK_KEY, line) for line in plain)]
+        assert [] == [path for secret in secrets for path in files_with(secret, tmp_path)]
 
         assert unlock(hosts, "", "--permanently").returncode == 0
         eventually(lambda: not any(are_locked(hosts, "agent/keys")))

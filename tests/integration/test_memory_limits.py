@@ -32,4 +32,4 @@ def test_each_kill_is_an_event_of_the_task_that_keeps_running(tmp_path):
         kill()
         kill()
         assert ["t_db.1"] == [name for name, _ in kills()]
-        assert [before["id"]] == [one["id"] for one in dev.tasks("t_db")]
+        assert [before["id"]] == [task["id"] for task in dev.tasks("t_db")]

@@ -102,7 +102,7 @@ def logins_of(nodes: JoinedNodes, address: str, folder: Path) -> set[bytes]:
         assert 200 == http.get("/ui/", headers={"authorization": f"Bearer {token}"}).status_code
         assert 200 == http.get(link, follow_redirects=True).status_code
         (cookie,) = http.cookies.values()
-    return {one.encode() for one in (token, link.rpartition("/")[2], cookie, key)}
+    return {secret.encode() for secret in (token, link.rpartition("/")[2], cookie, key)}
 
 
 def test_no_file_log_message_or_process_shows_a_secret_or_a_join_token(

@@ -180,6 +180,6 @@ def test_the_controller_runs_as_a_service_with_a_limited_key(dev, cluster, tmp_p
     cluster.deploy(wait_s=None)
     cluster.scale("web", 4, wait_s=None)
     until_serving(dev, shop_worker=[4])
-    eventually(lambda: "scaled shop_worker to 4" in [one.text for one in cluster.logs("follow")])
+    eventually(lambda: "scaled shop_worker to 4" in [log.text for log in cluster.logs("follow")])
     with meshswarm.connect(key) as limited, pytest.raises(NotFound):
         limited.scale("controller", 0)

@@ -84,7 +84,7 @@ def test_no_request_is_lost_on_the_way_to_zero_and_back(entry: tuple[Dev, int]) 
         with ThreadPoolExecutor(len(sizes)) as pool:
             answers = pool.map(lambda size: post(("127.0.0.1", http), size), sizes)
             pairs = zip(answers, sizes, strict=True)
-            return [one for one, n in pairs if one != Answer(200, str(n))]
+            return [answer for answer, n in pairs if answer != Answer(200, str(n))]
 
     text = compose()
     dev.deploy(text)
@@ -99,7 +99,7 @@ def test_no_request_is_lost_on_the_way_to_zero_and_back(entry: tuple[Dev, int]) 
         eventually(lambda: replicas(dev) == 1 and len(dev.tasks("t_web")) == 1)
         count = len(answers)
         eventually(lambda: len(answers) > count + 20)
-    assert {(200, "50000")} == {(one.status, one.body) for one in answers}
+    assert {(200, "50000")} == {(answer.status, answer.body) for answer in answers}
 
 
 def test_no_request_fails_or_is_repeated_while_an_app_or_its_database_is_replaced(
@@ -108,11 +108,11 @@ def test_no_request_fails_or_is_repeated_while_an_app_or_its_database_is_replace
     dev, http = entry
     seen = tmp_path / "seen"
     services = {name: server(name, {}) for name in ("app", "db")}
-    for one in services.values():
+    for service in services.values():
         probe = {"tcp": {"port": 80}, "interval": "200ms", "failure_threshold": 500}
-        one["x-meshswarm"] |= {"probes": {"startup": probe}}
-        del one["x-meshswarm"]["autoscale"]
-        one["deploy"] = {"update_config": {"order": "stop-first", "monitor": "0s"}}
+        service["x-meshswarm"] |= {"probes": {"startup": probe}}
+        del service["x-meshswarm"]["autoscale"]
+        service["deploy"] = {"update_config": {"order": "stop-first", "monitor": "0s"}}
     del services["db"]["x-meshswarm"]["http"]
     db_port = services["db"]["ports"][0].partition(":")[0]
     work = f"""
@@ -129,7 +129,7 @@ def test_no_request_fails_or_is_repeated_while_an_app_or_its_database_is_replace
     with load(*[request] * 3) as answers:
         for name in ("one_app", "one_db"):
             dev.run("service", "restart", name, timeout_s=PATIENCE_S)
-    assert {(200, "9")} == {(one.status, one.body) for one in answers}
+    assert {(200, "9")} == {(answer.status, answer.body) for answer in answers}
     assert len(answers) == len(seen.read_text())
 
 

@@ -14,14 +14,14 @@ def test_a_witness_joins_and_the_other_server_takes_over(tmp_path, monkeypatch):
         dev = nodes.dev
         nodes.init("a")
         nodes.join("b", "manager")
-        place = [one for one in nodes.place("c") if not one.startswith("--runtime")]
+        place = [name for name in nodes.place("c") if not name.startswith("--runtime")]
         join = ("node", "join", "--witness", *place)
         assert "this token is for workers" in dev.try_(*join, nodes.tokens["worker"]).stderr
         assert 2 == dev.try_(*join, "--runtime=process", nodes.tokens["manager"]).returncode
         dev.run(*join, nodes.tokens["manager"])
         nodes.start("c")
-        eventually(lambda: [True] * 3 == [one["votes"] for one in dev.rows("node", "ls")])
-        assert {"c"} == {one["name"] for one in dev.rows("node", "ls") if one["witness"]}
+        eventually(lambda: [True] * 3 == [row["votes"] for row in dev.rows("node", "ls")])
+        assert {"c"} == {row["name"] for row in dev.rows("node", "ls") if row["witness"]}
         assert "c is a witness" in dev.try_("node", "demote", "c").stderr
         assert "would hand leadership back" in dev.try_("cluster", "elect", "c").stderr
 
@@ -32,7 +32,7 @@ def test_a_witness_joins_and_the_other_server_takes_over(tmp_path, monkeypatch):
         eventually(lambda: nodes.leader() == left)
 
         def places():
-            return [one["node"] for one in dev.tasks("t_web") if one["state"] == "running"]
+            return [task["node"] for task in dev.tasks("t_web") if task["state"] == "running"]
 
         eventually(lambda: places() == [left] * 3)
         assert "Traceback" not in nodes.log("c").read_text()

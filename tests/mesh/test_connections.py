@@ -41,7 +41,9 @@ async def test_a_connection_that_its_peer_ends_is_no_fault() -> None:
             async with Endpoint(pair, name="guest", incarnation=incarnation).opened() as guest:
                 link = guest.link(meeting.link.peer)
                 link.open(*Lane)
-                await eventually(lambda one=link: len(Lane) == len(known_to(server)) and one.is_up)
+                await eventually(
+                    lambda bound=link: len(Lane) == len(known_to(server)) and bound.is_up
+                )
             await eventually(lambda: not known_to(server))
         assert 0 == server.dropped()["bad_frame"]
 

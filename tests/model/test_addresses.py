@@ -39,13 +39,13 @@ def test_engines_services_and_tasks_share_no_address() -> None:
         assert IPv4Address(addresses.gateway_of(SUBNET, number)) in own
         found += own
     assert len(found) == len(set(found) & set(subnet.hosts()))
-    assert len(found) == len({addresses.mac_of(str(one)) for one in found})
+    assert len(found) == len({addresses.mac_of(str(path)) for path in found})
 
 
 @given(st.text(), st.sets(st.integers(4, 7)))
 def test_a_free_address_is_found_unless_all_are_taken(owner: str, offsets: set[int]) -> None:
-    taken = {f"10.208.16.{one}" for one in offsets}
-    free = {f"10.208.16.{one}" for one in range(4, 8)} - taken
+    taken = {f"10.208.16.{offset}" for offset in offsets}
+    free = {f"10.208.16.{number}" for number in range(4, 8)} - taken
     assert addresses.free_address(SUBNET, range(4, 8), owner, taken) in (free or {None})
 
 

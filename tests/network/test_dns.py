@@ -87,7 +87,7 @@ def test_no_query_leaves_internal_networks() -> None:
 
 def test_a_name_that_the_engine_may_have_is_not_denied() -> None:
     inside = with_asker(addresses={"back": "10.0.17.9"}, has_local_names=True)
-    assert ["SERVFAIL"] * 2 == [outcome(query(one), inside) for one in ("cache", "example.org")]
+    assert ["SERVFAIL"] * 2 == [outcome(query(name), inside) for name in ("cache", "example.org")]
     assert "SERVFAIL" == outcome(query("cache"), source="10.0.16.5"), "the container of a `run`"
 
 

@@ -36,13 +36,13 @@ def views(draw: st.DrawFn) -> View:
 
 def served(of: View) -> set[TaskId]:
     endpoints = (one for row in of.tasks.values() if (one := endpoint_of(of, row)))
-    return {one.task_id for one in chosen(endpoints)}
+    return {endpoint.task_id for endpoint in chosen(endpoints)}
 
 
 @given(views())
 def test_healthy_tasks_get_all_traffic_and_failing_ones_never_any(of: View) -> None:
     silent = {n.id for n in of.nodes.values() if n.state in (NodeState.SUSPECT, NodeState.DOWN)}
-    rows = [one for one in of.tasks.values() if one.status.state is TaskState.RUNNING]
+    rows = [task for task in of.tasks.values() if task.status.state is TaskState.RUNNING]
     usable = {t.id for t in rows if t.status.health not in (Health.UNHEALTHY, Health.NOT_READY)}
     healthy = {t.id for t in rows if t.is_live and t.is_healthy and t.node_id not in silent}
     assert served(of) <= usable
@@ -52,14 +52,19 @@ def test_healthy_tasks_get_all_traffic_and_failing_ones_never_any(of: View) -> N
 
 @given(views(), views(), st.integers(0, 4))
 def test_the_reported_changes_are_the_real_ones(before: View, other: View, kept: int) -> None:
-    rows = {**other.tasks, **{one.id: one for one in before.tasks.values() if one.slot <= kept}}
+    rows = {**other.tasks, **{task.id: task for task in before.tasks.values() if task.slot <= kept}}
     after = view(other.nodes.values(), [WEB], rows.values())
-    ids = [one for one in {*before.tasks, *rows} if before.tasks.get(one) != rows.get(one)]
+    ids = [
+        task_id
+        for task_id in {*before.tasks, *rows}
+        if before.tasks.get(task_id) != rows.get(task_id)
+    ]
     reported = [
-        (one.task_id, one.gets_traffic) for one in traffic_changes(before, after, ids, [N2.id])
+        (report.task_id, report.gets_traffic)
+        for report in traffic_changes(before, after, ids, [N2.id])
     ]
     assert sorted(reported) == sorted(
-        (one, one in served(after)) for one in served(before) ^ served(after)
+        (task_id, task_id in served(after)) for task_id in served(before) ^ served(after)
     )
 
 

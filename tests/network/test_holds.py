@@ -31,7 +31,7 @@ ROUTE = {"traefik.http.routers.r.rule": "Host(`shop.test`)"}
 
 
 def member(name, *needs, **fields):
-    needed = tuple(Dependency(service=one) for one in needs)
+    needed = tuple(Dependency(service=other) for other in needs)
     return stateful(name, f"{name}_data", standby=JOINT, stack="s", depends_on=needed, **fields)
 
 
@@ -53,14 +53,16 @@ class World(StandbyWorld):
         state = self.view.tasks[task.id].status.state
         if state in (TaskState.RUNNING, TaskState.SHUTDOWN):
             self.order.append(f"{task.service_name} {state.label}")
-        live = (one for one in self.view.tasks.values() if one.is_live and one.is_healthy)
-        missing = {*self.view.service_ids} - {"worker", *(one.service_name for one in live)}
+        live = (other for other in self.view.tasks.values() if other.is_live and other.is_healthy)
+        missing = {*self.view.service_ids} - {"worker", *(other.service_name for other in live)}
         if missing and not self.held():
             self.unheld.append(task.name)
 
     def held(self):
-        ids = {key for one in self.view.services.values() for key in held_by(self.view, one)}
-        return sorted(self.view.services[one].spec.name for one in ids)
+        ids = {
+            key for service in self.view.services.values() for key in held_by(self.view, service)
+        }
+        return sorted(self.view.services[service_id].spec.name for service_id in ids)
 
     def restart(self, name):
         assert self.propose(RestartService(service_id=self.view.service_ids[name])).error is None
@@ -195,7 +197,7 @@ def test_a_worker_may_ask_only_about_the_services_that_wait_for_its_task():
     peer, ids = world.view.nodes[world.live("mariadb").node_id], world.view.service_ids
 
     def ask(*names):
-        body = [ids[one] for one in names]
+        body = [ids[name] for name in names]
         call = NodeCall(peer=peer, node_id=peer.id, method=ANSWERING, body=body)
         METHODS[ANSWERING].check_worker(world.view, call)
 

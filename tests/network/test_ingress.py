@@ -69,14 +69,20 @@ def test_a_port_is_kept_free_for_a_process_and_forwarded_until_that_runs():
 def test_the_port_of_an_earlier_revision_answers_while_its_tasks_run():
     moved = [service("web", ports=(evolve(HTTP, published=9090),))]
     found = ingresses_of(outlook(task(1, 2), services=moved))
-    assert {8080: (N2,), 9090: ()} == {one.port: one.targets for one in found}
+    assert {8080: (N2,), 9090: ()} == {ingress.port: ingress.targets for ingress in found}
 
 
 @given(outlooks())
 def test_a_port_leads_to_fit_tasks_and_is_passed_on_at_most_once(seen):
-    (web,) = (one for one in ingresses_of(seen) if one.port == 8080)
-    fit = [one for one in seen.endpoints.get("web", ()) if one.standing in PREFERENCE]
-    own = {(one.addresses[NET], 80): one.standing for one in fit if one.node_id == "n1"}
+    (web,) = (ingress for ingress in ingresses_of(seen) if ingress.port == 8080)
+    fit = [
+        endpoint for endpoint in seen.endpoints.get("web", ()) if endpoint.standing in PREFERENCE
+    ]
+    own = {
+        (endpoint.addresses[NET], 80): endpoint.standing
+        for endpoint in fit
+        if endpoint.node_id == "n1"
+    }
     assert (bool(fit), bool(own)) == (bool(web.targets), bool(web.arriving))
     assert set(web.arriving) <= own.keys()
     if serving := {target for target, standing in own.items() if standing is Standing.SERVING}:

@@ -43,8 +43,10 @@ def test_rules_hold_no_words_of_users_and_name_only_chains_and_sets_that_exist(s
 def test_a_virtual_address_leads_to_exactly_the_chosen_tasks_or_is_refused(seen):
     refused, balanced = texts(seen)[1].split("chain balance")
     tasks = seen.endpoints["web"]
-    assert [one.addresses[NET] for one in chosen(tasks)] == re.findall(r": ([\d.]+)", balanced)
-    lost = {one.addresses[NET] for one in tasks if one.standing is Standing.LOST}
+    assert [endpoint.addresses[NET] for endpoint in chosen(tasks)] == re.findall(
+        r": ([\d.]+)", balanced
+    )
+    lost = {task.addresses[NET] for task in tasks if task.standing is Standing.LOST}
     empty = {"10.208.20.2"} if chosen(tasks) else {"10.208.20.1", "10.208.20.2"}
     assert lost | empty == set(re.findall(r"10\.[\d.]+", refused))
 
@@ -105,7 +107,9 @@ def test_entries_are_changed_only_where_they_differ_and_deleted_first(before, af
 
 @given(outlooks().filter(lambda seen: seen.routes.networks[NET].encrypted))
 def test_an_encrypted_network_sends_only_into_the_tunnel(seen):
-    ways = {way for one in devices.vxlans_of(seen) if one.bridge for _, way in one.entries if way}
+    ways = {
+        way for vxlan in devices.vxlans_of(seen) if vxlan.bridge for _, way in vxlan.entries if way
+    }
     assert ways <= set(re.findall(r"AllowedIPs = (.*)/32", devices.tunnel_peers(seen)))
 
 

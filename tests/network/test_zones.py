@@ -19,7 +19,7 @@ def test_an_unhealthy_replica_keeps_its_own_name_only():
     found = names(task(1, 1), task(2, 2, Standing.UNHEALTHY))
     assert Name(tasks=(ONE,), virtual=("10.208.20.1",)) == found["web"]
     assert Name(tasks=(ONE,)) == found["tasks.web.shop"]
-    assert {Name(tasks=(TWO,))} == {found[one] for one in ("web.2", "shop_web.2", "shop-web-2")}
+    assert {Name(tasks=(TWO,))} == {found[name] for name in ("web.2", "shop_web.2", "shop-web-2")}
 
 
 def test_an_alias_of_two_services_leads_to_those_with_tasks():
@@ -34,7 +34,7 @@ def test_the_only_replica_finds_itself_under_its_services_name():
 
 def test_only_the_nodes_own_tasks_wait_for_their_rules():
     askers = askers_of(outlook(task(1, 1, Standing.WAITING), task(2, 2, Standing.WAITING)))
-    assert {ONE: True, TWO: False} == {key: one.is_waiting for key, one in askers.items()}
+    assert {ONE: True, TWO: False} == {key: asker.is_waiting for key, asker in askers.items()}
 
 
 def test_a_node_without_tasks_in_a_network_has_none_of_its_names():

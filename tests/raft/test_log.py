@@ -34,8 +34,8 @@ terms_of_logs = st.lists(st.integers(1, 4), max_size=12).map(sorted)
 def test_back_tracking_never_passes_the_last_agreement(mine: list[int], others: list[int]) -> None:
     """Logs that both began as copies of one: they agree on their common prefix."""
     agreed = 0
-    for one, other in zip(mine, others, strict=False):
-        if one != other:
+    for term, other in zip(mine, others, strict=False):
+        if term != other:
             break
         agreed += 1
     follower, leader = log_of(mine), log_of(others)

@@ -475,7 +475,7 @@ def test_what_is_committed_is_handed_out_in_pieces() -> None:
     rows = [Entry(Index(index), Term(1), b"x" * 10, EntryKind.NORMAL) for index in (1, 2, 3)]
     config = RaftConfig(node_id=A, max_apply_bytes=10)
     readys, _ = carried_out(core_of(entries=rows, term=1, commit=3, config=config))
-    assert [[1], [2], [3]] == [[one.index for one in ready.committed] for ready in readys]
+    assert [[1], [2], [3]] == [[entry.index for entry in ready.committed] for ready in readys]
 
 
 def test_settings_that_contradict_each_other_are_all_told() -> None:

@@ -67,7 +67,7 @@ class Site:
         subprocess.run(["bash", "-eo", "pipefail", "-c", script], env=variables, check=True)
 
     def snapshots(self):
-        return {one.name[:8] for one in (self.folder / "snapshots").iterdir()}
+        return {path.name[:8] for path in (self.folder / "snapshots").iterdir()}
 
     def inside(self, line):
         (task,) = self.hosts.running("t_files")
@@ -82,8 +82,8 @@ class Site:
 
     def backups(self):
         """Return the backups, oldest first."""
-        rows = (one for one in self.dev.rows("backup", "ls") if one["place"] == "repository")
-        return sorted(rows, key=lambda one: one["name"])
+        rows = (row for row in self.dev.rows("backup", "ls") if row["place"] == "repository")
+        return sorted(rows, key=lambda row: row["name"])
 
 
 def snapshots_of(backup):
@@ -111,16 +111,16 @@ def site():
 
 def test_backups_are_whole_and_give_no_warning(site):
     assert "warning" not in site.back_up("monday") + site.back_up("tuesday")
-    assert ["whole"] * 2 == [one["state"] for one in site.backups()]
+    assert ["whole"] * 2 == [backup["state"] for backup in site.backups()]
 
 
 @pytest.mark.parametrize("kind", ["snapshots", "data", "index", "keys"])
 def test_the_login_of_the_nodes_cannot_delete_or_overwrite_a_backup(site, kind):
     """The test sends restic's requests itself, since restic repeats a refused one for 45 s."""
-    file = next(one for one in (site.folder / kind).rglob("*") if one.is_file())
+    file = next(path for path in (site.folder / kind).rglob("*") if path.is_file())
     content, path = file.read_bytes(), f"/shop/{kind}/{file.name}"
 
-    assert [200, 403, 403] == [site.status(one, path) for one in ("HEAD", "DELETE", "POST")]
+    assert [200, 403, 403] == [site.status(method, path) for method in ("HEAD", "DELETE", "POST")]
     assert content == file.read_bytes()
 
 
@@ -149,7 +149,7 @@ def test_the_next_backup_is_whole_and_the_pruned_one_leaves_the_list(site):
 
 def test_a_drill_and_a_restore_work_after_the_pruning(site):
     drilled = json.loads(site.dev.run("backup", "drill", "-o", "json", timeout_s=240))
-    assert {"done"} == {one["state"] for one in drilled}
+    assert {"done"} == {drill["state"] for drill in drilled}
 
     site.dev.run("backup", "restore", "t_files", site.backups()[0]["name"], "-y", timeout_s=240)
     assert "tuesday" == site.inside("cat /data/note")

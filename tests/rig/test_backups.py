@@ -109,7 +109,7 @@ def site():
         made.must("enable", "--keep=1")
         made.first_tasks = made.task("db"), made.task("files")
         made.press("backup-run")
-        eventually(lambda: ["whole"] == [one["state"] for one in made.backups()])
+        eventually(lambda: ["whole"] == [backup["state"] for backup in made.backups()])
         yield made
 
 
@@ -129,17 +129,17 @@ def test_a_restore_in_place_asks_first_and_retains_the_old_data(site):
 
     said = site.must("restore", "t_files", "--yes")
     assert (site.inside("files", LOOK), site.inside("files", "ls /cache")) == (saved, "warm")
-    (retained,) = [one for one in site.volumes("a") if "." in one]
+    (retained,) = [volume for volume in site.volumes("a") if "." in volume]
     assert site.dev.rows("backup", "ls")[0]["name"] in said
     read = ("run", "--rm", "--network=none", f"--volume={retained}:/old", IMAGE, "cat", "/old/big")
     assert site.hosts.engines["a"].docker(*read).strip() == "two"
-    assert [(one / "note").read_text() for one in site.path.parent.glob("bound.*")] == ["two\n"]
+    assert [(path / "note").read_text() for path in site.path.parent.glob("bound.*")] == ["two\n"]
 
 
 def test_a_drill_starts_the_services_apart_and_leaves_nothing(site):
     def state():
-        services = [one["name"] for one in site.dev.rows("service", "ls")]
-        slots = [one["name"] for one in site.dev.rows("volume", "ls")]
+        services = [row["name"] for row in site.dev.rows("service", "ls")]
+        slots = [row["name"] for row in site.dev.rows("volume", "ls")]
         paths = sorted(site.path.parent.glob("bound*"))
         return site.task("db"), site.task("files"), site.volumes("a"), services, slots, paths
 
@@ -148,8 +148,10 @@ def test_a_drill_starts_the_services_apart_and_leaves_nothing(site):
 
     before = state()
     site.press("backup-drill")
-    eventually(lambda: len(drills()) == 3 and all(one["state"] != "running" for one in drills()))
-    assert {one["name"]: one["message"] for one in drills()} == {
+    eventually(
+        lambda: len(drills()) == 3 and all(drill["state"] != "running" for drill in drills())
+    )
+    assert {drill["name"]: drill["message"] for drill in drills()} == {
         "t_db": "passed: t_db ran on the restored data",
         "t_files": "passed: t_files ran on the restored data",
         "the rest of the backup": "passed: all data was read and checked",
@@ -162,7 +164,7 @@ def test_an_emptied_volume_pushes_no_good_backup_out(site):
     site.inside("files", "rm /data/big")
     for _ in range(2):
         assert "t_uploads on a has lost most of its size" in site.must("run")
-    assert [one["name"] for one in site.backups()][1:] == [good["name"]]
+    assert [backup["name"] for backup in site.backups()][1:] == [good["name"]]
     assert site.restic("snapshots", "--json").count("data=t_uploads") == 2
     assert good["name"] in site.backup("restore", "t_files", "--yes").stderr
     site.must("restore", "t_files", "--yes", "--at", good["name"])
@@ -171,7 +173,7 @@ def test_an_emptied_volume_pushes_no_good_backup_out(site):
 
 
 def test_a_damaged_pack_fails_restore_and_drill_and_harms_nothing(site):
-    pack = max(site.repository.glob("data/*/*"), key=lambda one: one.stat().st_size)
+    pack = max(site.repository.glob("data/*/*"), key=lambda path: path.stat().st_size)
     sound, before = pack.read_bytes(), (site.task("files"), site.volumes("a"))
     pack.write_bytes(sound[:1_000] + bytes(100) + sound[1_100:])
     for failed in (site.backup("restore", "t_files", "--yes"), site.backup("drill")):
@@ -193,7 +195,7 @@ def test_a_volume_with_a_standby_is_read_from_a_snapshot(site):
     site.dev.run("exec", "s_safe", "--", "touch", "/data/first")
     site.must("run")
     parts = site.dev.rows("backup", "ls", "s")[0]["parts"]
-    torn = {one["name"]: one["changed_while_read"] for one in parts}
+    torn = {part["name"]: part["changed_while_read"] for part in parts}
     assert torn == {"s_safe": False, "s_live": True}
 
     site.dev.run("exec", "s_safe", "--", "mv", "/data/first", "/data/second")
@@ -230,7 +232,7 @@ def test_backup_and_restore_outlive_a_killed_node_or_leader(site, victim):
     )
     assert status()["restores"][-1]["message"] == "restored"
     assert site.inside("db", "cat /data/rows") == "one"
-    assert [one for one in site.volumes("a") if ".restore-" in one] == []
+    assert [volume for volume in site.volumes("a") if ".restore-" in volume] == []
 
 
 def test_the_dump_of_a_lost_host_is_imported_elsewhere_without_a_network(site):

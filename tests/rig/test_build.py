@@ -79,7 +79,7 @@ def deploy(hosts: Fleet, folder: Path, *arguments: str, code: int = 0) -> str:
 
 def words(hosts: Fleet, service: str) -> list[str]:
     running = hosts.running(service)
-    return [hosts.engines[one.host].docker("exec", one.id, "cat", "/word") for one in running]
+    return [hosts.engines[task.host].docker("exec", task.id, "cat", "/word") for task in running]
 
 
 @pytest.mark.parametrize(("stack", "option"), [("here", "--build"), ("there", "--build-on=b")])
@@ -258,7 +258,7 @@ def test_commits_are_built_with_a_limited_key_until_the_node_dies(hosts, tmp_pat
     for word in ("one", "two", "one"):
         asyncio.run(commit(f"echo {word} >> /word"))
         assert words(hosts, "app_app") == [f"base {word}"] * 3
-    assert 2 == sum(one.startswith("built app-app") for one in said)
+    assert 2 == sum(notice.startswith("built app-app") for notice in said)
     with pytest.raises(MeshswarmError) as caught:
         asyncio.run(commit("echo no luck; exit 7"))
     assert (MeshswarmError, "no luck") == (caught.type, caught.value.details[-1])

@@ -81,11 +81,11 @@ def why(site, name="shop_web"):
 
 def is_busy(site):
     """Return whether the leader has seen the traffic. Another manager can show it 10 s earlier."""
-    return any(one.is_busy for one in state_of(site).observations.values())
+    return any(observation.is_busy for observation in state_of(site).observations.values())
 
 
 def alerts(site):
-    return {(one["kind"], one["subject"]) for one in site.rows("alert", "status")}
+    return {(row["kind"], row["subject"]) for row in site.rows("alert", "status")}
 
 
 def curve(server, subject):
@@ -95,7 +95,7 @@ def curve(server, subject):
 def has_curves(server):
     points = curve(server, "service/shop_web")
     names = ("cores", "memory_bytes", "requests", "errors")
-    are_drawn = all(any(getattr(one, name) for one in points) for name in names)
+    are_drawn = all(any(getattr(point, name) for point in points) for name in names)
     return are_drawn and bool(curve(server, "node/a"))
 
 
@@ -132,7 +132,7 @@ def test_a_release_that_fails_requests_is_stopped_and_a_good_one_is_not(site):
         assert why(site).startswith("the rollout of shop_web failed and is paused")
     with visiting(site) as answers:
         deploy(site, "shop", {"web": web("shop.test", 2, VERSION="3")})
-    assert ({200}, {"3"}) == ({one.status for one in answers}, versions(site))
+    assert ({200}, {"3"}) == ({answer.status for answer in answers}, versions(site))
 
 
 def test_a_service_that_fails_most_requests_is_an_alert(site):
@@ -161,9 +161,9 @@ def test_a_stack_reaches_no_other_through_the_entrys_network(site):
         rf"inet ({network}\S+)/", site.meshswarm("exec", "shop_web.1", "--", "ip", "a")
     )
     (target,) = (
-        one
-        for one in own
-        if ip_address(addresses.split()[-1]) in ip_network(f"{one}/20", strict=False)
+        address
+        for address in own
+        if ip_address(addresses.split()[-1]) in ip_network(f"{address}/20", strict=False)
     )
     deploy(site, "blog", {"web": web("blog.test", 3, VERSION="b", TARGET=target)})
     assert 3 == site.meshswarm("logs", "blog").count("unreached")
@@ -243,7 +243,7 @@ def test_new_images_are_told_released_and_taken_back(site):
     stacks = {name: {"web": web(f"{name}.test", image=tag)} for name, tag in tags.items()}
 
     def outcomes(stack):
-        return sorted(one["outcome"] for one in site.rows("stack", "history", stack))
+        return sorted(row["outcome"] for row in site.rows("stack", "history", stack))
 
     for stack, tag in tags.items():
         push(tag, VERSION="old")
@@ -278,7 +278,7 @@ def test_hosts_reboot_in_turn_and_no_request_or_write_is_lost(site):
     deploy(site, "data", {"db": database}, volumes={"data": {}})
     eventually(partial(has_whole_copy, site))
     primary = database_node(site, "data_db")
-    staying, second = (one for one in site.servers.values() if one.name != primary)
+    staying, second = (server for server in site.servers.values() if server.name != primary)
     eventually(lambda: postgres.query(staying.address, postgres.WRITES) is not None)
     assert 3 == site.meshswarm("cluster", "reboot", "--if-needed").count("nothing to do")
     going = [site[primary], second]
@@ -291,15 +291,15 @@ def test_hosts_reboot_in_turn_and_no_request_or_write_is_lost(site):
     ):
         command = threads.submit(site.meshswarm, "cluster", "reboot", "--if-needed", "--yes")
         while going:
-            eventually(lambda: command.done() or any(one.wants_reboot for one in going))
+            eventually(lambda: command.done() or any(host.wants_reboot for host in going))
             assert not command.done(), command.result()
-            (off,) = (one for one in site.servers.values() if not one.is_on)
+            (off,) = (server for server in site.servers.values() if not server.is_on)
             site.boot(going.pop(going.index(off)).name)
         command.result()
-    assert [] == [one for one in answers if one.status != 200]
+    assert [] == [answer for answer in answers if answer.status != 200]
     rows = {*map(int, postgres.query(staying.address, "table writes").split())}
-    assert {one.number for one in writer.confirmed} <= rows
-    assert len({one.server for one in writer.confirmed}) > 1
+    assert {write.number for write in writer.confirmed} <= rows
+    assert len({write.server for write in writer.confirmed}) > 1
 
 
 def test_each_manager_has_the_curves_also_after_its_reboot(site):

@@ -86,13 +86,15 @@ class Site:
         return self.hosts.engines[task.host].docker("exec", task.id, "sh", "-c", line).split()
 
     def newest(self, name, kind):
-        return next(one for one in self.dev.rows("backup", "ls", name) if one["kind"] == kind)
+        return next(row for row in self.dev.rows("backup", "ls", name) if row["kind"] == kind)
 
     def rests(self):
         listings = (("volume", "ls", "-q"), ("ps", "-a", "--format={{.Names}}"))
         engines = self.hosts.engines.values()
-        names = [x for one in engines for words in listings for x in one.docker(*words).split()]
-        return [one for one in names if ".restore-" in one or "-trial-" in one]
+        names = [
+            x for engine in engines for words in listings for x in engine.docker(*words).split()
+        ]
+        return [name for name in names if ".restore-" in name or "-trial-" in name]
 
 
 @pytest.fixture(scope="module")
@@ -138,7 +140,7 @@ def test_a_copy_runs_beside_the_service_with_the_release_of_its_time(site):
 
 
 def test_a_drill_starts_a_service_with_those_that_it_needs(site):
-    said = {one["name"]: one["message"] for one in site.dev.rows("backup", "drill")}
+    said = {row["name"]: row["message"] for row in site.dev.rows("backup", "drill")}
 
     assert "passed: t_app and t_db ran on the restored data" == said["t_app"]
 
@@ -156,7 +158,7 @@ def test_one_restore_makes_a_staging_copy(site):
 def test_single_files_come_back_and_only_they_are_retained(site):
     site.inside("t_files", "cd /data; rm -r a*; echo day | tee other new /path/note")
     look = f"cat '{PHOTO}' /data/other /data/new /path/note; stat -c %u /data/a*"
-    paths = (f"--path={one}" for one in (PHOTO, "/data/other", "/path/note"))
+    paths = (f"--path={path}" for path in (PHOTO, "/data/other", "/path/note"))
 
     site.must("restore", "t_files", *paths, "--yes")
     assert ["night", "night", "day", "night", "70"] == site.inside("t_files", look)

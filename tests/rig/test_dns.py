@@ -51,16 +51,16 @@ def test_records_leave_a_host_without_an_engine_and_one_without_power(hosts: Fle
 
     def exceptions() -> list[str]:
         (verdict,) = json.loads(dev.try_("status", "-o", "json").stdout)["verdicts"]
-        return [one["code"] for one in verdict["exceptions"] if "address" in one["code"]]
+        return [error["code"] for error in verdict["exceptions"] if "address" in error["code"]]
 
     def await_records(event: str, *wanted: str) -> None:
         began_s = time.monotonic()
         eventually(lambda: sorted(wanted) == addresses(server, SHOP))
         log.info("%s: the records followed after %.1f s", event, time.monotonic() - began_s)
 
-    for one in hosts.running("t_connector"):
+    for task in hosts.running("t_connector"):
         fetch = ("wget", "-qO-", "--header", f"Host: {SHOP}", "http://127.0.0.1")
-        assert "shop" == hosts.engines[one.host].docker("exec", one.id, *fetch).strip()
+        assert "shop" == hosts.engines[task.host].docker("exec", task.id, *fetch).strip()
 
     with bind(hosts.folder, host=hosts.rig.address(CLIENTS)) as server:
         server.add(SHOP, "A", a)

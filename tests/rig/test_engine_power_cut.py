@@ -65,7 +65,7 @@ def test_an_image_that_is_pulled_in_advance_survives_a_power_cut(
             asked = Prefetch(node_id=node_id, stack="t", needed=NeededImage(image=f"{HOST}/app:1"))
             stream = client.links[0].stream(Lane.BULK, PREFETCH, codec.unstructure(asked))
             async with stream as chunks:
-                return [codec.structure(one.body, PrefetchReport) async for one in chunks][-1]
+                return [codec.structure(chunk.body, PrefetchReport) async for chunk in chunks][-1]
 
     registry = Registry(hosts.rig, is_public=True)
     registry.start("a")

@@ -60,7 +60,7 @@ def hosts() -> Iterator[Fleet]:
         tempfile.TemporaryDirectory(prefix="meshswarm-test-", dir="/dev/shm") as memory,
         fleet(*NAMES, environment={"MESHSWARM_AGENT_FILES_DIR": memory, "no_proxy": "*"}) as made,
     ):
-        put_traefik(made.folder, *(made.engines[one].url for one in NAMES[:2]))
+        put_traefik(made.folder, *(made.engines[name].url for name in NAMES[:2]))
         for name in NAMES:
             close_with_ufw(made.rig, name)
         yield made
@@ -97,10 +97,10 @@ def test_every_node_serves_https_through_updates_and_the_loss_of_the_leader(host
         trusted = f"--trusted-proxy=2001:db8::{PROXY}"
         dev.run("entry", "enable", *where, trusted, *pebble.options, "--detach")
         dev.deploy(shop("1"), "--detach")
-        secure = [partial(get, (one, 443), HOST, tls=pebble.trust) for one in addresses]
+        secure = [partial(get, (address, 443), HOST, tls=pebble.trust) for address in addresses]
         eventually(lambda: [a, b] == dev.run("entry", "ls", "-o", "name").split())
         eventually(lambda: ["1"] * 3 == [request().body for request in secure])
-        assert [301] * 3 == [get((one, 80), HOST).status for one in addresses]
+        assert [301] * 3 == [get((address, 80), HOST).status for address in addresses]
         assert [me] * 3 == [request("/cgi-bin/client").body for request in secure]
         check_clients_over_ipv6(hosts, pebble.trust)
         line = f"wget -qO- web && ! nc -w 1 t_web.{ENTRY} 80 -e true 2>&1"
@@ -115,8 +115,8 @@ def test_every_node_serves_https_through_updates_and_the_loss_of_the_leader(host
             (file := hosts.folder / "new.yml").write_text(shop("2"))
             dev.run("deploy", str(file), "--name=t", timeout_s=2 * PATIENCE_S)
             eventually(lambda: len(hosts.running("t_web")) == 2)
-        assert {(200, "1"), (200, "2")} == {(one.status, one.body) for one in answers}
-        (serial,) = {one.serial for one in answers}
+        assert {(200, "1"), (200, "2")} == {(answer.status, answer.body) for answer in answers}
+        (serial,) = {answer.serial for answer in answers}
         assert 1 == pebble.issued
 
     # The authority is gone too. So a new Traefik can have the certificate only from the cluster.

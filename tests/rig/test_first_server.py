@@ -51,10 +51,10 @@ class Blogger(Reader):
         eventually(lambda: all(self.is_served_by(name) for _ in range(2 * ENOUGH)))
 
     def survives(self) -> bool:
-        return [True] == [one["survives"] for one in self.site.rows("status")["verdicts"]]
+        return [True] == [verdict["survives"] for verdict in self.site.rows("status")["verdicts"]]
 
     def tasks(self) -> set[str]:
-        return {one["id"] for one in self.site.rows("ps", "blog") if one["state"] == "running"}
+        return {row["id"] for row in self.site.rows("ps", "blog") if row["state"] == "running"}
 
 
 def is_copied(site: Site, written_s: float) -> bool:

@@ -48,7 +48,7 @@ hosts_with_traefik = test_entry.hosts
 
 def holders(hosts: Fleet) -> list[str]:
     """Return the hosts whose kernels have the address."""
-    return [one for one in NAMES if f" {ADDRESS}/" in hosts.rig.run(one, "ip", "address")]
+    return [name for name in NAMES if f" {ADDRESS}/" in hosts.rig.run(name, "ip", "address")]
 
 
 def listed(dev: Dev) -> dict:
@@ -74,7 +74,7 @@ def pid_files(hosts: Fleet, host: str) -> list[Path]:
 
 def keepalived_of(hosts: Fleet, host: str) -> list[int]:
     """Return the ids of keepalived's two processes."""
-    return [int(one.read_text()) for one in pid_files(hosts, host)]
+    return [int(file.read_text()) for file in pid_files(hosts, host)]
 
 
 def answers() -> bool:
@@ -140,7 +140,7 @@ def test_the_address_survives_a_restart_a_drain_a_kill_and_power_cuts(hosts: Fle
 
     # Without a majority nothing is replaced, so the last host needs a replica of its own.
     dev.run("rebalance")
-    eventually(lambda: list(NAMES) == sorted(one.host for one in hosts.running("t_web")))
+    eventually(lambda: list(NAMES) == sorted(task.host for task in hosts.running("t_web")))
     for left in (2, 1):  # the second cut leaves no majority
         (holder,) = holders(hosts)
         began_s = time.monotonic()
@@ -233,7 +233,7 @@ def test_no_open_connection_hangs_when_the_holder_goes(hosts: Fleet) -> None:
         eventually(lambda: all(map(connects, ports)))
         cut_power(hosts, holder)
         eventually(lambda: len(holders(hosts)) == 1)
-        found = {host: state_of(one) for host, one in connections.items()}
+        found = {host: state_of(connection) for host, connection in connections.items()}
 
     log.info("from %s to %s: %s", holder, holders(hosts), found)
     assert "hangs" not in found.values()

@@ -75,7 +75,7 @@ services:
 
 
 def slots(running: list[Running]) -> list[int]:
-    return sorted(one.slot for one in running)
+    return sorted(task.slot for task in running)
 
 
 def is_settled(hosts: Fleet, dev: Dev, replicas: int) -> bool:
@@ -84,7 +84,7 @@ def is_settled(hosts: Fleet, dev: Dev, replicas: int) -> bool:
     if slots(running) != list(range(1, replicas + 1)):
         return False
     reported = {row["runtime_id"] for row in dev.tasks(SERVICE)}
-    return reported == {one.id for one in running}
+    return reported == {task.id for task in running}
 
 
 @pytest.mark.parametrize("host", NAMES)
@@ -225,7 +225,7 @@ def test_one_replica_without_a_health_check_has_time_to_listen(hosts: Fleet, dev
 def test_a_restart_of_an_engine_replaces_only_what_it_has_ended(hosts: Fleet, dev: Dev) -> None:
     dev.deploy(web(3))
     before = hosts.running(SERVICE)
-    assert [*NAMES] == [one.host for one in before]
+    assert [*NAMES] == [task.host for task in before]
     hosts.engines["a"].kill()
     hosts.engines["a"].start()
     for name in "bc":
@@ -234,7 +234,7 @@ def test_a_restart_of_an_engine_replaces_only_what_it_has_ended(hosts: Fleet, de
     eventually(lambda: is_settled(hosts, dev, 3))
     dev.run("service", "scale", f"{SERVICE}=6", PATIENTLY)
     eventually(lambda: is_settled(hosts, dev, 6))
-    assert ["a", "b"] == [one.host for one in hosts.running(SERVICE) if one in before]
+    assert ["a", "b"] == [task.host for task in hosts.running(SERVICE) if task in before]
 
 
 # --- losing hosts ---------------------------------------------------------------------------------
@@ -250,15 +250,17 @@ def test_a_host_that_is_cut_off_is_replaced_and_gives_way_when_it_is_back(
     victim = leader(dev)
     before = hosts.running(SERVICE)
     hosts.rig.unplug(victim)
-    others = [one for one in before if one.host != victim]
+    others = [task for task in before if task.host != victim]
     eventually(lambda: len(reached(hosts, victim)) == 3)
-    assert others == [one for one in reached(hosts, victim) if one in others]
-    cut_off = [one for one in hosts.running(SERVICE) if one.host == victim]
-    assert [one for one in before if one.host == victim] == cut_off, "without a manager it runs on"
+    assert others == [task for task in reached(hosts, victim) if task in others]
+    cut_off = [task for task in hosts.running(SERVICE) if task.host == victim]
+    assert [task for task in before if task.host == victim] == cut_off, (
+        "without a manager it runs on"
+    )
     hosts.rig.plug(victim)
     eventually(lambda: states(dev) == dict.fromkeys(NAMES, "ready"))
     eventually(lambda: is_settled(hosts, dev, 3))
-    assert others == [one for one in hosts.running(SERVICE) if one in others]
+    assert others == [task for task in hosts.running(SERVICE) if task in others]
 
 
 @pytest.mark.covered_by(
@@ -270,20 +272,20 @@ def test_a_crashed_host_is_replaced_and_comes_back_clean(hosts: Fleet, dev: Dev)
     before = hosts.running(SERVICE)
     hosts.crash(victim)
     eventually(lambda: slots(hosts.running(SERVICE)) == [1, 2, 3])
-    assert victim not in {one.host for one in hosts.running(SERVICE)}
+    assert victim not in {task.host for task in hosts.running(SERVICE)}
     hosts.boot(victim)
     eventually(lambda: states(dev) == dict.fromkeys(NAMES, "ready"))
     eventually(lambda: is_settled(hosts, dev, 3))
-    assert [one for one in before if one.host != victim] == [
-        one for one in hosts.running(SERVICE) if one in before
+    assert [task for task in before if task.host != victim] == [
+        task for task in hosts.running(SERVICE) if task in before
     ]
     dev.run("service", "scale", f"{SERVICE}=6", PATIENTLY)
-    assert victim in {one.host for one in hosts.running(SERVICE)}
+    assert victim in {task.host for task in hosts.running(SERVICE)}
 
 
 def reached(hosts: Fleet, cut_off: str) -> list[Running]:
     """What runs where the cluster reaches it."""
-    return [one for one in hosts.running(SERVICE) if one.host != cut_off]
+    return [task for task in hosts.running(SERVICE) if task.host != cut_off]
 
 
 ECHO = f"""

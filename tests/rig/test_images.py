@@ -63,7 +63,9 @@ class User:
 
     def having(self, name):
         engines = self.hosts.engines.items()
-        return "".join(host for host, one in engines if one.docker("images", "-q", name).strip())
+        return "".join(
+            host for host, engine in engines if engine.docker("images", "-q", name).strip()
+        )
 
     def file(self, host, data):
         return self.hosts.folder / f"{host}.data/agent/images/blobs" / blob_of(data).digest[7:]
@@ -183,7 +185,7 @@ def test_a_rollout_begins_while_the_last_node_still_gets_the_image(user):
     file.write_text(json.dumps({"name": "early", "services": {"web": web}}))
 
     def hosts():
-        return "".join(one.host for one in user.hosts.running("early_web"))
+        return "".join(container.host for container in user.hosts.running("early_web"))
 
     user.file("c", data).parent.mkdir(parents=True, exist_ok=True)
     user.file("c", data).with_suffix(".part").symlink_to(rig.freezable_disk("c", 16 * MB) / "part")

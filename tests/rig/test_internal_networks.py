@@ -28,7 +28,7 @@ def on(host, line="httpd -f", **more):
 @pytest.fixture(scope="module")
 def shop():
     with fleet("a", "b", environment=PATIENT) as hosts:
-        eventually(lambda: 2 == sum(one.is_wired for one in view(hosts).nodes.values()))
+        eventually(lambda: 2 == sum(node.is_wired for node in view(hosts).nodes.values()))
         local = {"internal": True, "ipam": {"config": [{"subnet": "172.30.0.0/24"}]}}
         hosts.engines["a"].docker("network", "create", "--internal", "lab")
         networks = {"default": {"internal": True}, "local": local, "lab": {"external": True}}
@@ -57,7 +57,7 @@ def shop():
 
 def test_a_task_its_sidecar_and_a_one_off_reach_another_host(shop):
     line = ("sh", "-c", f"{CALL} && echo reached")
-    assert ["reached"] * 2 == [shop.execute(one, *line) for one in ("app", "side")]
+    assert ["reached"] * 2 == [shop.execute(name, *line) for name in ("app", "side")]
     assert "reached" in shop.run("run", "shop_db", "--", *line)
 
 
@@ -87,13 +87,13 @@ def look_up(shop, asker, name, server=""):
 
 def test_the_engines_address_has_all_names_also_with_a_new_netserver(shop):
     def answers():
-        return "".join(look_up(shop, "app", one, "127.0.0.11") for one in ("db", "cache"))
+        return "".join(look_up(shop, "app", name, "127.0.0.11") for name in ("db", "cache"))
 
     wanted = (shop.virtual("db"), shop.execute("cache", "hostname", "-i"))
-    assert all(one in answers() for one in wanted)
+    assert all(label in answers() for label in wanted)
     assert "NXDOMAIN" in look_up(shop, "db", "example.test", "127.0.0.11")
     os.kill(shop.netserver("a"), signal.SIGKILL)
-    eventually(lambda: all(one in answers() for one in wanted))
+    eventually(lambda: all(label in answers() for label in wanted))
 
 
 def test_a_one_off_has_names_at_the_engines_address_and_leaves_its_task_them(shop):

@@ -19,14 +19,14 @@ ADDRESS = task(9, 1).addresses[NET]
 def test_the_first_packet_reaches_an_address_that_has_moved(tmp_path):
     with raised(*HOSTS, "task") as rig:
         nodes = {host: node(at, address=rig.address(host)) for at, host in enumerate(HOSTS, 1)}
-        links = {host: Links(one.id, tmp_path / "key") for host, one in nodes.items()}
-        staying = [task(one.number, one.number) for one in nodes.values()]
+        links = {host: Links(node.id, tmp_path / "key") for host, node in nodes.items()}
+        staying = [task(node.number, node.number) for node in nodes.values()]
         for host in HOSTS:
             rig.run(host, "ip", "link", "add", "msbr1", "up", "type", "bridge")
         rig.run("a", "ip", "address", "add", "10.208.16.4/20", "dev", "msbr1")
         for there in "bcab":
             for host, me in nodes.items():
-                own_first = [me, *(one for one in nodes.values() if one is not me)]
+                own_first = [me, *(node for node in nodes.values() if node is not me)]
                 seen = outlook(*staying, task(9, nodes[there].number), nodes=own_first)
                 with rig.entered(host):
                     links[host].keep(seen)

@@ -98,5 +98,5 @@ def test_wireguard_passes_nat_and_a_restart_keeps_the_way_back(rig, tmp_path):
             Links(public.id, tmp_path / "public").keep(seen)
         assert f"{PRIVATE}:{TUNNEL_PORT}" == return_path()
     finally:
-        for host, one in nodes.items():  # the program then removes its socket
-            rig.run(host, "ip", "link", "del", tunnel_of(one.id))
+        for host, member in nodes.items():  # the program then removes its socket
+            rig.run(host, "ip", "link", "del", tunnel_of(member.id))

@@ -73,7 +73,7 @@ def shop(stack):
     eventually(lambda: are_ready(stack.hosts))
     eventually(lambda: not any(is_troubled(stack.node(name)) for name in "abc"))
     eventually(lambda: len(stack.hosts.running("shop_web")) <= 2)  # no task is on its way
-    if {"b", "c"} != {one.host for one in stack.hosts.running("shop_web")}:
+    if {"b", "c"} != {container.host for container in stack.hosts.running("shop_web")}:
         stack.run("service", "scale", "shop_web=1")
         stack.run("service", "scale", "shop_web=2")
     stack.await_answers(WEB, APP, PLAIN)
@@ -145,7 +145,7 @@ def test_packets_of_the_full_size_and_beyond_cross_hosts(shop, name, network):
 def test_a_virtual_address_spreads_connections_and_keeps_the_clients_address(shop):
     answers = [shop.ask("a", APP, "call web 80") for _ in range(40)]
     (app,) = shop.addresses("app")
-    assert {("b", app), ("c", app)} == {(one["node"], one["client"]) for one in answers}
+    assert {("b", app), ("c", app)} == {(answer["node"], answer["client"]) for answer in answers}
     assert shop.addresses("app", "back") == [shop.ask("a", APP, "call db 80")["client"]]
 
 
@@ -190,7 +190,9 @@ def test_hosts_reach_published_ports_on_themselves_and_on_each_other(shop):
     addresses = ["127.0.0.1", "::1", *map(shop.rig.address, "abc")]
     for host in "ab":
         with shop.rig.entered(host):
-            assert {"a"} == {ask(one, port)["node"] for one in addresses for port in (APP, PLAIN)}
+            assert {"a"} == {
+                ask(address, port)["node"] for address in addresses for port in (APP, PLAIN)
+            }
 
 
 def test_commands_say_who_gets_traffic(shop):
@@ -212,12 +214,15 @@ def test_a_rolling_update_loses_no_request_and_keeps_the_services_address(shop):
         with no_request_lost(shop) as seen:
             shop.run("service", "update", "shop_web", "--env-add", "VERSION=2")
         assert ("2", "a") == (ask_over(flow)["version"], ask_over(held)["node"])
-    assert ({"1", "2"}, before) == ({one["version"] for one in seen.answers}, shop.virtual("web"))
+    assert ({"1", "2"}, before) == (
+        {answer["version"] for answer in seen.answers},
+        shop.virtual("web"),
+    )
 
 
 def test_a_drain_and_a_scale_down_lose_no_request(shop):
     def hosts():
-        return [one.host for one in shop.hosts.running("shop_web")]
+        return [container.host for container in shop.hosts.running("shop_web")]
 
     with no_request_lost(shop):
         shop.run("node", "drain", "c")
@@ -284,7 +289,9 @@ def test_a_lost_host_gets_no_traffic_and_connections_to_it_are_reset(shop):
     assert "c" == shop.ask("a", APP, hold)["node"]
     shop.rig.unplug("c")
     try:
-        eventually(lambda: 2 == [one.host for one in shop.hosts.running("shop_web")].count("b"))
+        eventually(
+            lambda: 2 == [container.host for container in shop.hosts.running("shop_web")].count("b")
+        )
         ended = ("ConnectionResetError", "ConnectionAbortedError")  # by a packet, or by the kernel
         assert shop.ask("a", APP, hold)["error"] in ended
         requests = [shop.request("a", WEB), shop.request("a", APP, "call web 80")] * 20

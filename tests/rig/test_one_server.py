@@ -83,7 +83,7 @@ class Site(Database):
         addresses = [self.hosts.rig.address(host) for host in hosts]
         with ExitStack() as stack:
             writers = {x: postgres.Writer(addresses, 5.0, port=port) for x, port in PORTS.items()}
-            yield {name: stack.enter_context(one.writing()) for name, one in writers.items()}
+            yield {name: stack.enter_context(writer.writing()) for name, writer in writers.items()}
 
 
 @pytest.fixture(scope="module")
@@ -123,7 +123,7 @@ def test_one_server_has_backups_and_returns_to_earlier_data(site):
         assert ["-1"] == site.sql(stack, "table writes")
 
 
-@pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGTERM], ids=lambda one: one.name)
+@pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGTERM], ids=lambda path: path.name)
 def test_the_tasks_outlast_their_node(site, number):
     before = site.containers()
     with site.writing("a") as writers:
@@ -142,7 +142,7 @@ def test_it_grows_to_three_under_writes_and_then_loses_the_first(site):
     token = site.cli.run("cluster", "token", "create", "--manager").split()[-1]
 
     def is_protected():
-        states = [one.state for row in site.groups().values() for one in row.standbys]
+        states = [standby.state for row in site.groups().values() for standby in row.standbys]
         return [CopyState.WHOLE] * len(PORTS) == states
 
     with site.writing(*NAMES) as writers:
@@ -160,12 +160,12 @@ def test_it_grows_to_three_under_writes_and_then_loses_the_first(site):
         site.hosts.signal_node("a", signal.SIGSTOP)
         for stack, writer in writers.items():
             next_server(writer, last[stack])
-        eventually(lambda: all(one.host != "a" for some in site.containers() for one in some))
+        eventually(lambda: all(node.host != "a" for some in site.containers() for node in some))
         site.cut_power("a")
 
     for stack, writer in writers.items():
         rows = set(map(int, site.sql(stack, "table writes", host="b")))
-        lost = [one.confirmed_s for one in writer.confirmed if one.number not in rows]
+        lost = [write.confirmed_s for write in writer.confirmed if write.number not in rows]
         reported_ms = site.groups()[stack].last_switch.lost_ms
         sys.stderr.write(f"{stack} lost {len(lost)} writes; {reported_ms} ms are reported\n")
         assert not lost or 1_000 * (lost[-1] - lost[0]) < reported_ms

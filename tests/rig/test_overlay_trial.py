@@ -81,7 +81,7 @@ def tried(rig: Rig) -> overlay_trial.OverlayResult:
 
 def hosts_with_devices(rig: Rig) -> list[str]:
     links = {name: json.loads(rig.run(name, "ip", "-json", "link")) for name in NAMES}
-    return [name for name in NAMES if WIRE in (one["ifname"] for one in links[name])]
+    return [name for name in NAMES if WIRE in (link["ifname"] for link in links[name])]
 
 
 def test_a_port_that_is_closed_between_two_workers_is_found_until_it_is_opened(rig, monkeypatch):
@@ -111,7 +111,7 @@ def test_the_lines_of_the_manual_open_the_rules_of_oracles_images(rig, monkeypat
     monkeypatch.setattr(overlay_trial, "ROUNDS", 4)
     for name in "bc":
         rig.run(name, "sh", "-ec", LIKE_ORACLE)
-    assert ["no ping is answered"] * 3 == [one[:19] for one in tried(rig).failures]
+    assert ["no ping is answered"] * 3 == [failure[:19] for failure in tried(rig).failures]
 
     for name in "bc":
         rig.run(name, "sh", "-ec", manual_lines(rig.address(name), "iptables -I"))
@@ -121,8 +121,8 @@ def test_the_lines_of_the_manual_open_the_rules_of_oracles_images(rig, monkeypat
 @pytest.mark.parametrize("rig", ["44.0.0"], indirect=True)  # only inside the rig's namespaces
 def test_no_plain_packet_passes_between_public_addresses(rig, monkeypatch):
     monkeypatch.setattr(overlay_trial, "ROUNDS", 4)
-    assert [True] * 3 == ["so it is refused" in one for one in tried(rig).failures]
+    assert [True] * 3 == ["so it is refused" in failure for failure in tried(rig).failures]
     assert "node b cannot encrypt its traffic" in Dev(rig.scratch).try_("status").stdout
 
     monkeypatch.setattr(Overlay, "refusal", lambda *_: "")  # the trial then goes by its pings
-    assert ["no ping is answered"] * 3 == [one[:19] for one in tried(rig).failures]
+    assert ["no ping is answered"] * 3 == [failure[:19] for failure in tried(rig).failures]

@@ -93,18 +93,18 @@ def missing(db: Database, *writers: Writer) -> list[list[Write]]:
     No server confirms a write that was sent after its successor's first confirmation. The rows are
     a gapless prefix of each server's writes, and no row was made up.
     """
-    writes = sorted((one for each in writers for one in each.confirmed), key=lambda w: w.sent_s)
-    servers = sorted({one.server for one in writes})
-    turns = [[one for one in writes if one.server == server] for server in servers]
+    writes = sorted((write for each in writers for write in each.confirmed), key=lambda w: w.sent_s)
+    servers = sorted({write.server for write in writes})
+    turns = [[write for write in writes if write.server == server] for server in servers]
     for old, new in itertools.pairwise(turns):
-        assert old[-1].sent_s < min(one.confirmed_s for one in new)
+        assert old[-1].sent_s < min(write.confirmed_s for write in new)
     rows = db.rows()
-    sent = {one.number for one in writes}.union(*(one.in_doubt for one in writers))
-    assert set() == {one for one in rows if one >= min(sent)} - sent
-    lost = [[one for one in turn if one.number not in rows] for turn in turns]
+    sent = {write.number for write in writes}.union(*(writer.in_doubt for writer in writers))
+    assert set() == {row for row in rows if row >= min(sent)} - sent
+    lost = [[write for write in turn if write.number not in rows] for turn in turns]
     for turn, gone in zip(turns, lost, strict=True):
-        kept = (one for one in turn if one.number in rows)
-        assert not gone or [] == [one for one in kept if one.sent_s > gone[0].confirmed_s]
+        kept = (write for write in turn if write.number in rows)
+        assert not gone or [] == [write for write in kept if write.sent_s > gone[0].confirmed_s]
     return lost
 
 
@@ -119,18 +119,18 @@ def check_loss(lost: list[Write], safe: Write, allowed_s: float) -> None:
     """Check that the lost writes came after one that was copied, and within the stated time."""
     span_s = lost[-1].sent_s - lost[0].confirmed_s if lost else 0
     log.info("lost=%d writes in %.1fs allowed=%.1fs", len(lost), span_s, allowed_s)
-    assert [] == [one for one in lost if one.number <= safe.number]
+    assert [] == [write for write in lost if write.number <= safe.number]
     assert span_s <= allowed_s
 
 
 def runs_on(db: Database) -> list[str]:
-    return [one.host for one in db.hosts.running("t_db")]
+    return [task.host for task in db.hosts.running("t_db")]
 
 
 def retained_rows(db: Database, host: str, folder: Path) -> set[int]:
     """Save the host's newest retained data, remove it, and return the rows that PostgreSQL finds in
     it."""
-    name = next(one for one in db.cli.rows("volume", "aside", "ls") if one["node"] == host)["name"]
+    name = next(row for row in db.cli.rows("volume", "aside", "ls") if row["node"] == host)["name"]
     db.cli.run("volume", "aside", "save", name, str(folder / "aside.tar"))
     db.cli.run("volume", "aside", "rm", name, "--yes")
     (data := folder / "data").mkdir()
@@ -225,7 +225,7 @@ def test_two_sides_of_a_partition_never_confirm_at_once(
     assert alone in lost
     db.protected()
     assert ([], [standby]) == (later, runs_on(db))
-    assert {one.number for one in lost} <= retained_rows(db, primary, tmp_path)
+    assert {write.number for write in lost} <= retained_rows(db, primary, tmp_path)
 
 
 def test_the_task_of_a_frozen_agent_is_cut_off_before_the_takeover(db: Database) -> None:
@@ -334,7 +334,7 @@ def test_a_broken_stream_never_becomes_a_copy(db: Database, faults: Path, last: 
 
 
 def states(db: Database) -> list[tuple[CopyState, str]]:
-    return [(one.state, one.obstacle) for one in db.row().standbys]
+    return [(standby.state, standby.obstacle) for standby in db.row().standbys]
 
 
 # --- planned moves, and the way back --------------------------------------------------------------

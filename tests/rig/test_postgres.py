@@ -125,13 +125,13 @@ class Site(Database):
         def parts():
             line, rows = self.row().stream.archive.line, sorted(view(self.hosts).backups.items())
             ended = (x for _, row in rows[-1:] if row.ended_at_ms for x in row.parts)
-            return [one for one in ended if one.recovery and one.recovery.line == line]
+            return [part for part in ended if part.recovery and part.recovery.line == line]
 
         eventually(parts)
         return parts()[0]
 
     def lost(self, writer):
-        return {one.number for one in writer.confirmed} - self.rows()
+        return {write.number for write in writer.confirmed} - self.rows()
 
 
 @pytest.fixture(scope="module", params=[18, pytest.param(14, marks=pytest.mark.long)])
@@ -189,7 +189,7 @@ def test_an_existing_database_changes_between_the_kinds_of_standby(db):
         more_writes(writer)
 
     assert (["plain"], set()) == (db.notes(), db.lost(writer))
-    assert 2 == len({one.server for one in writer.confirmed})
+    assert 2 == len({write.server for write in writer.confirmed})
     assert "synchronous" in db.must("volume", "ls")
 
 
@@ -269,7 +269,7 @@ def test_a_copy_that_is_not_synchronous_waits_for_a_person(db):
     db.hosts.boot(standby)
     db.dark.remove(standby)
     db.all_ready()
-    eventually(lambda: any(one.offer for one in db.row().standbys))
+    eventually(lambda: any(standby.offer for standby in db.row().standbys))
 
     assert "may lack confirmed commits" in db.cli.try_("why", "t_db").stdout
     db.power_on()
@@ -404,7 +404,9 @@ def test_without_the_line_the_database_is_plain_again(db):
 
     assert ["good", "plain"] == db.notes()[-2:]
     engines = db.hosts.engines.values()
-    eventually(lambda: not any(one.docker("ps", "-aqf", "name=meshswarm-") for one in engines))
+    eventually(
+        lambda: not any(engine.docker("ps", "-aqf", "name=meshswarm-") for engine in engines)
+    )
 
 
 # --- a database with an init script, and a login that only root can read --------------------------

@@ -54,8 +54,10 @@ def test_it_initialises_once_as_its_own_user_and_stops_at_once(engine: Engine, t
     assert "" == answer(engine, "select 1", password="wrong")
     primaries = engine.docker("exec", "db", "stat", "-c", "%u %a", "/proc/1", postgres.DATA)
     assert ("0", "999 555\n999 700") == (engine.docker("exec", "db", "id", "-u"), primaries)
-    (mounts,) = [one["Mounts"] for one in json.loads(engine.docker("inspect", "db"))]
-    assert [postgres.DATA] == [one["Destination"] for one in mounts if one["Type"] == "volume"]
+    (mounts,) = [load["Mounts"] for load in json.loads(engine.docker("inspect", "db"))]
+    assert [postgres.DATA] == [
+        mount["Destination"] for mount in mounts if mount["Type"] == "volume"
+    ]
 
     # After SIGTERM, the server would wait for this client, until the engine kills it.
     engine.docker("exec", "--detach", "db", "psql", "-Uanna", "-dshop", "-cselect pg_sleep(999)")

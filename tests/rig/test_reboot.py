@@ -54,7 +54,7 @@ def dev(hosts: Fleet) -> Iterator[Dev]:
 
 def calls(hosts: Fleet, callers: list[Running]) -> Counter[str]:
     """Count the answers that these tasks have got, and their failures."""
-    logs = (hosts.engines[one.host].docker("logs", one.id) for one in callers)
+    logs = (hosts.engines[task.host].docker("logs", task.id) for task in callers)
     return Counter(line for text in logs for line in text.split())
 
 
@@ -63,8 +63,8 @@ def reboot_among_visitors(hosts: Fleet, dev: Dev, host: str) -> None:
     addresses = [hosts.rig.address(name) for name in NAMES if name != host]
     with Visitors(addresses, tries=1).visiting() as first:
         eventually(lambda: len(first.pages) > 30)
-    callers = [one for one in hosts.running("t_caller") if one.host != host]
-    eventually(lambda: all(calls(hosts, [one])["one"] > 10 for one in callers))
+    callers = [running for running in hosts.running("t_caller") if running.host != host]
+    eventually(lambda: all(calls(hosts, [running])["one"] > 10 for running in callers))
     before = calls(hosts, callers)
     with Visitors(addresses, tries=1, pause_s=0.02).visiting() as visitors:
         began_s = time.monotonic()
@@ -78,9 +78,9 @@ def reboot_among_visitors(hosts: Fleet, dev: Dev, host: str) -> None:
         hosts.boot(host)
         eventually(lambda: states(dev) == ALL_READY)
         # A call to one of the host's former tasks would only count after its timeout.
-        back = [calls(hosts, [one]).total() for one in callers]
-        for one, count in zip(callers, back, strict=True):
-            eventually(lambda one=one, count=count: calls(hosts, [one]).total() > count + 30)
+        back = [calls(hosts, [running]).total() for running in callers]
+        for task, count in zip(callers, back, strict=True):
+            eventually(lambda own=task, count=count: calls(hosts, [own]).total() > count + 30)
     log.info("answers=%d failed=%d stop=%.1fs", len(visitors.pages), len(visitors.failed), took_s)
     by_name = calls(hosts, callers) - before
     log.info("calls by name: %s", by_name)
@@ -112,14 +112,14 @@ volumes: {{data: }}
 """
     everywhere = web(1, more=PUBLISHED + CHECKED).replace("replicas: 1", "mode: global")
     dev.deploy(everywhere + CALLERS + others)
-    [host] = [one.host for one in hosts.running("t_db")]
+    [host] = [task.host for task in hosts.running("t_db")]
     if leader(dev) != host:
         dev.run("cluster", "elect", host)
-    assert host in [one.host for one in hosts.running("t_spread")]
+    assert host in [task.host for task in hosts.running("t_spread")]
     reboot_among_visitors(hosts, dev, host)
-    assert [host != one.host for one in hosts.running("t_spread")] == 3 * [True]
+    assert [host != task.host for task in hosts.running("t_spread")] == 3 * [True]
     assert "shutting down" in dev.run("events", "--since", "10m")
-    eventually(lambda: [one.host for one in hosts.running("t_db")] == [host])
+    eventually(lambda: [task.host for task in hosts.running("t_db")] == [host])
     eventually(lambda: len(hosts.running(SERVICE)) == len(NAMES))
 
 

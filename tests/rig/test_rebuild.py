@@ -153,7 +153,7 @@ def test_one_command_brings_back_each_row(shop):
     code, said = shop.restore("a")
     assert (code, "meshswarm node join" in said, "backup resume" in said) == (0, True, True)
     shop.check("a", ROWS)
-    assert [one["name"] for one in shop.dev.rows("node", "ls")] == ["a"]
+    assert [row["name"] for row in shop.dev.rows("node", "ls")] == ["a"]
     assert "backup resume" in shop.dev.try_("backup", "run").stderr
     assert "held" in shop.dev.run("job", "ls")
     assert "backup resume" in shop.dev.try_("why", "t_mail").stdout

@@ -69,8 +69,10 @@ class User:
     def versions(self):
         engines = self.hosts.engines
         return {
-            one.host: engines[one.host].docker("exec", one.id, "/busybox", "cat", "/version")
-            for one in self.hosts.running("t_web")
+            container.host: engines[container.host].docker(
+                "exec", container.id, "/busybox", "cat", "/version"
+            )
+            for container in self.hosts.running("t_web")
         }
 
 
@@ -170,7 +172,7 @@ def _move_a_volume_to_the_worker(user, registry):
     user.run("deploy -f db.yml")
     assert digest not in engines["b"].docker("images", "--digests")
     assert "being pulled" not in user.run("volume move v_data --to b --timeout 60")
-    assert ["b"] == [one.host for one in user.hosts.running("v_db")]
+    assert ["b"] == [container.host for container in user.hosts.running("v_db")]
     user.run("stack rm v")
 
 
@@ -193,7 +195,7 @@ def _search_for_passwords(user):
     for line in ("registry ls -o json", "cluster log --tail 2000", "secret ls", "ps -o json"):
         user.run(line)
     assert f"store the login for {HOST}" in user.printed
-    words = [one.encode() for password in PASSWORDS for one in (password, basic(password))]
+    words = [secret.encode() for password in PASSWORDS for secret in (password, basic(password))]
     places = {"output": user.printed.encode()}
     processes = [path for name in ("cmdline", "environ") for path in _of_processes(user, name)]
     for path in (*user.hosts.folder.rglob("*"), *processes):
@@ -201,7 +203,7 @@ def _search_for_passwords(user):
             if path.is_file() and not path.is_symlink() and path.name != "busybox":
                 places[str(path)] = path.read_bytes()
     assert processes
-    assert [] == [place for place, data in places.items() if any(one in data for one in words)]
+    assert [] == [place for place, data in places.items() if any(word in data for word in words)]
 
 
 def _of_processes(user, name):

@@ -67,7 +67,7 @@ def test_a_rolling_restart_touches_no_container_and_fails_no_request() -> None:
 
 
 def _containers(hosts: Fleet) -> set[object]:
-    return {one for service in ("t_web", "t_db", "t_api") for one in hosts.running(service)}
+    return {task for service in ("t_web", "t_db", "t_api") for task in hosts.running(service)}
 
 
 def _state(hosts: Fleet, name: str) -> NodeState:

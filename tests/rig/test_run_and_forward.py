@@ -142,6 +142,6 @@ def test_a_service_that_keeps_crashing_runs_a_command_with_its_secrets(shop):
     stack = {"name": "broken", "services": services, "secrets": {"word": {"file": "word"}}}
     file.write_text(json.dumps(stack))
     shop.run("deploy", "-d", str(file))
-    eventually(lambda: all("waits" in shop.run("ps", f"broken_{one}") for one in services))
+    eventually(lambda: all("waits" in shop.run("ps", f"broken_{service}") for service in services))
     assert "here" == shop.run("run", "app", "echo", "here").strip()
     assert "sesame" == shop.run("run", "secretive", "cat", "/run/secrets/word").strip()

@@ -103,12 +103,12 @@ def deploy(dev: Dev, probes: dict[str, str]) -> None:
 
 def health(hosts: Fleet) -> list[Health]:
     """What is said of each running task."""
-    live = (one for one in view(hosts).tasks.values() if one.is_live)
-    return [one.status.health for one in live if one.status.state is TaskState.RUNNING]
+    live = (task for task in view(hosts).tasks.values() if task.is_live)
+    return [task.status.health for task in live if task.status.state is TaskState.RUNNING]
 
 
 def ids(hosts: Fleet) -> list[str]:
-    return [one.id for service in EVERY for one in hosts.running(service)]
+    return [task.id for service in EVERY for task in hosts.running(service)]
 
 
 def test_a_container_is_unready_until_its_probe_passes(hosts: Fleet, dev: Dev) -> None:
@@ -140,8 +140,8 @@ def test_a_container_has_time_to_start_and_is_restarted_if_its_liveness_fails_th
     for kind, (_, _, ready) in CHECKS.items():
         dev.run("exec", f"t_{kind}.1", "--", "rm", ready)
     eventually(lambda: len(now := ids(hosts)) == 3 and not set(now) & set(before))
-    ended = [one for one in view(hosts).tasks.values() if one.status.state is TaskState.FAILED]
-    assert [Reason.UNHEALTHY] * 3 == [one.status.reason for one in ended]
+    ended = [task for task in view(hosts).tasks.values() if task.status.state is TaskState.FAILED]
+    assert [Reason.UNHEALTHY] * 3 == [task.status.reason for task in ended]
 
 
 # --- fencing --------------------------------------------------------------------------------------
@@ -196,7 +196,7 @@ def test_a_task_is_cut_off_and_ended_although_its_agent_is_frozen_or_dead(
     hosts: Fleet, dev: Dev, number: int
 ) -> None:
     with echo_server(hosts, dev, 5) as connection:
-        (task,) = [one for one in view(hosts).tasks.values() if not one.status.state.is_terminal]
+        (task,) = [task for task in view(hosts).tasks.values() if not task.status.state.is_terminal]
         hosts.signal_node("b", number)
         try:
             connection.settimeout(1)
@@ -270,7 +270,7 @@ def test_a_secret_is_in_memory_of_hosts_that_use_it_and_nowhere_else(
     assert (6, True) == (refused.returncode, "t_web" in refused.stderr)
     (before,) = hosts.running("t_web")
     put("update", "open")
-    eventually(lambda: [one.id for one in hosts.running("t_web")] not in ([], [before.id]))
+    eventually(lambda: [task.id for task in hosts.running("t_web")] not in ([], [before.id]))
     eventually(lambda: len(dev.tasks("t_web")) == 1)
     assert "open" == read("cat", "/run/secrets/token")
     dev.run("stack", "rm", "t")
@@ -327,7 +327,7 @@ def test_an_engine_without_an_address_range_left_is_told_and_waited_for(
     finally:
         for pool in POOLS:
             engine.docker("network", "rm", f"full-{pool.split('.')[1]}")
-    eventually(lambda: [one.host for one in hosts.running("t_web")] == ["c"])
+    eventually(lambda: [task.host for task in hosts.running("t_web")] == ["c"])
 
 
 def reasons(hosts: Fleet) -> set[Reason]:

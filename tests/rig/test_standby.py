@@ -82,7 +82,9 @@ class Scene:
         """Wait until the service runs and its standby is whole. Return the hosts of both."""
 
         def is_whole() -> bool:
-            states = [one.state for row in self.groups() if row.is_ready for one in row.standbys]
+            states = [
+                standby.state for row in self.groups() if row.is_ready for standby in row.standbys
+            ]
             return [CopyState.WHOLE] == states and bool(self.hosts.running("t_db"))
 
         eventually(is_whole)
@@ -90,7 +92,7 @@ class Scene:
         return nodes[row.primary].name, nodes[row.standbys[0].node_id].name
 
     def runs_on(self, host: str) -> None:
-        eventually(lambda: [host] == [one.host for one in self.hosts.running("t_db")])
+        eventually(lambda: [host] == [task.host for task in self.hosts.running("t_db")])
 
     def in_pool(self, host: str, pattern: str) -> str:
         """Return the content of these files in the pool, as the host's engine sees them."""
@@ -193,7 +195,7 @@ def test_a_new_volume_is_measured_restored_and_removed_like_a_plain_one(scene: S
     eventually(lambda: not scene.hosts.running("t_db"))
     scene.cli.run("volume", "rm", "t_new")
     eventually(lambda: not scene.groups())
-    assert "" == "".join(scene.in_pool(one, "sets/*/*/epoch") for one in scene.hosts.names)
+    assert "" == "".join(scene.in_pool(name, "sets/*/*/epoch") for name in scene.hosts.names)
 
 
 def test_only_a_host_that_could_start_the_service_gets_its_data(scene: Scene) -> None:
@@ -268,7 +270,9 @@ def test_a_release_is_rolled_back_with_its_data_and_the_later_writes_are_retaine
     retained = cli.rows("volume", "aside", "ls", "--filter", f"node={primary}")[0]
     cli.run("volume", "aside", "save", retained["name"], str(tmp_path / "new.tar"))
     with tarfile.open(tmp_path / "new.tar") as archive:
-        assert [b"after\n"] == [archive.extractfile(one).read() for one in archive if one.isfile()]
+        assert [b"after\n"] == [
+            archive.extractfile(member).read() for member in archive if member.isfile()
+        ]
     cli.run("volume", "aside", "rm", retained["name"], "--yes")
     assert retained not in cli.rows("volume", "aside", "ls")
 
@@ -279,7 +283,7 @@ def test_the_volume_groups_of_two_hosts_become_one_and_take_over_together(scene:
         return hosts.engines[one.host].docker("exec", one.id, "sh", "-c", command)
 
     def places() -> list[str]:
-        return [one.host for name in ("t_app", "t_db") for one in hosts.running(name)]
+        return [task.host for name in ("t_app", "t_db") for task in hosts.running(name)]
 
     hosts, cli = scene.hosts, scene.cli
     cli.try_("node", "activate", *hosts.names)
@@ -310,8 +314,10 @@ def test_one_line_brings_an_app_back_from_a_power_cut_as_its_verdict_says(scene:
         running = hosts.running(service)
         return [
             line
-            for one in running
-            for line in hosts.engines[one.host].docker("exec", one.id, "sh", "-c", command).split()
+            for task in running
+            for line in hosts.engines[task.host]
+            .docker("exec", task.id, "sh", "-c", command)
+            .split()
         ]
 
     def rows() -> list[str]:
@@ -329,9 +335,9 @@ def test_one_line_brings_an_app_back_from_a_power_cut_as_its_verdict_says(scene:
     hosts.crash(db.host)
     off_s = time.clock_gettime(time.CLOCK_BOOTTIME)
 
-    eventually(lambda: any(float(one) > off_s for one in rows()))
+    eventually(lambda: any(float(row) > off_s for row in rows()))
     found = rows()
     assert set(found) <= set(shell("app_web", "cat /files/*"))
     times_s = list(map(float, found))
-    assert cut_s - max(one for one in times_s if one < off_s) <= promised.loss_s
-    assert min(one for one in times_s if one > off_s) - off_s <= promised.outage_s + BUSY_S
+    assert cut_s - max(time_s for time_s in times_s if time_s < off_s) <= promised.loss_s
+    assert min(time_s for time_s in times_s if time_s > off_s) - off_s <= promised.outage_s + BUSY_S

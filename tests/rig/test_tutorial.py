@@ -91,7 +91,7 @@ class Owner(Reader):
         eventually(lambda: datetime.now().astimezone().replace(microsecond=0) > second)
 
     def tasks(self, service: str) -> set[str]:
-        return {one["id"] for one in self.site.rows("ps", service) if one["state"] == "running"}
+        return {row["id"] for row in self.site.rows("ps", service) if row["state"] == "running"}
 
     def password(self) -> str:
         return (self.folder / "db_password.txt").read_text().strip()
@@ -120,7 +120,9 @@ class Owner(Reader):
 
     def holders(self) -> list[str]:
         """Return the servers whose kernels have the floating address."""
-        return [one for one in NAMES if f" {FLOATING}/" in self.site.rig.run(one, "ip", "address")]
+        return [
+            name for name in NAMES if f" {FLOATING}/" in self.site.rig.run(name, "ip", "address")
+        ]
 
 
 @contextmanager
@@ -232,7 +234,7 @@ def test_a_running_compose_project_moves_in_with_its_data(reader: Owner) -> None
     assert "" == server.run("docker ps -aq --filter name=wiki-db-1 --filter name=wiki-web-1")
     eventually(lambda: "a logo" in reader.visit(WIKI, "logo.png"))
     assert "7\n" == reader.sql("table posts", "wiki_db")
-    groups = {frozenset(one.volumes) for one in state_of(reader.site).volume_sets.values()}
+    groups = {frozenset(group.volumes) for group in state_of(reader.site).volume_sets.values()}
     assert {"wiki_data", "wiki_uploads"} in groups
 
 
@@ -286,7 +288,7 @@ def test_a_dropped_table_and_the_whole_database_come_back(reader: Owner) -> None
 def has_base(site: Site) -> bool:
     """Return whether the restored database has a new base backup, which a snapshot needs."""
     view = state_of(site)
-    (row,) = (one for one in view.volume_sets.values() if "shop_data" in one.volumes)
+    (row,) = (group for group in view.volume_sets.values() if "shop_data" in group.volumes)
     return newest_base(view, row) is not None and not row.stream.archive.failure
 
 
@@ -328,7 +330,7 @@ def test_the_password_changes_without_a_failed_request(reader: Owner) -> None:
         reader.follow("password", "Switch to a new user")
         seen = len(answers)
         eventually(lambda: len(answers) > seen + 6)
-    assert ({200}, database) == ({one.status for one in answers}, reader.tasks("shop_db"))
+    assert ({200}, database) == ({answer.status for answer in answers}, reader.tasks("shop_db"))
     assert reader.logs_in("app2", reader.password())
     assert not reader.logs_in("postgres", old)
 
@@ -392,8 +394,8 @@ def test_a_reboot_of_the_databases_server_loses_no_visit(reader: Owner) -> None:
         site[going].reboot()
         eventually(partial(all_ready, site))
         seen = len(answers)
-        eventually(lambda: [one.status for one in answers[seen:][-10:]] == [200] * 10)
-    numbers = [int(one.body.split()[-1]) for one in answers if one.status == 200]
+        eventually(lambda: [answer.status for answer in answers[seen:][-10:]] == [200] * 10)
+    numbers = [int(answer.body.split()[-1]) for answer in answers if answer.status == 200]
     log.info("visits: answered=%d failed=%d", len(numbers), len(answers) - len(numbers))
     assert (before + 1, sorted(set(numbers))) == (numbers[0], numbers), "a number came twice"
     assert numbers[-1] == len(reader.rows())

@@ -192,7 +192,7 @@ def cluster():
 def site(cluster):
     def is_well():
         nodes = listed(cluster, "node", "ls")
-        is_calm = all(one["state"] == "ready" and not one["sickness"] for one in nodes)
+        is_calm = all(node["state"] == "ready" and not node["sickness"] for node in nodes)
         return nodes and is_calm and has_whole_copy(cluster) and nodes_of(cluster, "t_db")
 
     with reporting(cluster):
@@ -202,7 +202,7 @@ def site(cluster):
 
 def nodes_of(site, service):
     tasks = listed(site, "ps", service)
-    return [one["node"] for one in tasks if one["state"] == one["desired"] == "running"]
+    return [task["node"] for task in tasks if task["state"] == task["desired"] == "running"]
 
 
 def primary(site):
@@ -253,7 +253,7 @@ def lost_writes(server, writer):
     confirmed = list(writer.confirmed)  # first, since the writer may go on during the query
     command = postgres.client("psql", server.address, "-XAtc", "table writes")
     kept_rows = set(map(int, subprocess.check_output(command, timeout=60).split()))
-    return [one for one in confirmed if one.number not in kept_rows]
+    return [write for write in confirmed if write.number not in kept_rows]
 
 
 def outage_s(writer):
@@ -278,7 +278,7 @@ def cure(site, unhealthy, row):
 @pytest.mark.parametrize("name", cases(STAYING))
 def test_the_database_stays_and_loses_nothing(site, name):
     row, unhealthy = STAYING[name], primary(site)
-    well = next(one for one in site.servers.values() if one is not unhealthy)
+    well = next(server for server in site.servers.values() if server is not unhealthy)
 
     with Writer([well.address], answer_s=2).writing() as writer:
         more_writes(writer)
@@ -293,7 +293,7 @@ def test_the_database_stays_and_loses_nothing(site, name):
     log.warning("%s: outage %.1f s", name, outage_s(writer))
     assert (unhealthy, []) == (primary(site), lost_writes(well, writer))
     if name in ("live-restore", "restart fails"):
-        assert 1 == len({one.server for one in writer.confirmed})
+        assert 1 == len({write.server for write in writer.confirmed})
     if name == "live-restore":  # Docker 20.10 has miscounted the volume's mounts
         site.meshswarm("volume", "snapshot", "create", "t_data")
         (snapshot,) = site.rows("volume", "snapshot", "ls", "t_data")
@@ -307,19 +307,21 @@ def test_the_database_serves_on_while_all_nodes_are_stopped(site):
     with Writer([home.address], answer_s=2).writing() as writer:
         more_writes(writer)
         try:
-            for one in servers:
-                one.run("systemctl stop --no-block meshswarm")
+            for server in servers:
+                server.run("systemctl stop --no-block meshswarm")
             home.run("sleep 40")
             more_writes(writer)
         finally:
-            for one in servers:
-                one.run("systemctl start meshswarm")
-    assert 1 == len({one.server for one in writer.confirmed})
+            for server in servers:
+                server.run("systemctl start meshswarm")
+    assert 1 == len({write.server for write in writer.confirmed})
 
 
 def test_a_move_to_an_engine_that_has_just_stopped_leaves_the_database_where_it_is(site):
     home = primary(site)
-    (name,) = (one["node"] for row in listed(site, "volume", "ls") for one in row["standbys"] or ())
+    (name,) = (
+        standby["node"] for row in listed(site, "volume", "ls") for standby in row["standbys"] or ()
+    )
     with Writer([home.address], answer_s=2).writing() as writer:
         more_writes(writer)
         try:
@@ -334,7 +336,7 @@ def test_a_move_to_an_engine_that_has_just_stopped_leaves_the_database_where_it_
 @pytest.mark.parametrize("name", cases(MOVING))
 def test_the_database_leaves_and_its_clients_find_out(site, name):
     row, unhealthy = MOVING[name], primary(site)
-    well = next(one for one in site.servers.values() if one is not unhealthy)
+    well = next(server for server in site.servers.values() if server is not unhealthy)
     site.try_("cluster", "elect", unhealthy.name)
 
     with clients(site, well) as lines, Writer([well.address], answer_s=2).writing() as writer:
@@ -343,11 +345,13 @@ def test_the_database_leaves_and_its_clients_find_out(site, name):
             unhealthy.run(row.harm) if row.harm else unhealthy.cut_power()
             eventually(lambda: set(nodes_of(site, "t_db")) - {unhealthy.name})
             last = more_writes(writer)
-            back_s = next(one.confirmed_s for one in writer.confirmed if one.server == last.server)
+            back_s = next(
+                write.confirmed_s for write in writer.confirmed if write.server == last.server
+            )
             eventually(lambda: are_connected(lines(), began_s))
             if row.moves_web:
                 eventually(
-                    lambda: sum(one != unhealthy.name for one in nodes_of(site, "t_web")) == 3
+                    lambda: sum(node != unhealthy.name for node in nodes_of(site, "t_web")) == 3
                 )
             if name == "link lossy":
                 eventually(lambda: site.rows("cluster", "status")["leader"] != unhealthy.name)
@@ -358,7 +362,7 @@ def test_the_database_leaves_and_its_clients_find_out(site, name):
     lost = lost_writes(well, writer)
     figures = back_s - began_s, outage_s(writer), len(lost), max(0, told_s - back_s)
     log.warning("%s: moved in %.1f s, outage %.1f s, %d writes lost, hang %.1f s", name, *figures)
-    servers = [one.server for one in writer.confirmed]
+    servers = [write.server for write in writer.confirmed]
     assert servers == sorted(servers), "two servers confirmed writes at the same time"
     assert row.loses or not lost
     if "pool" in name:

@@ -91,9 +91,9 @@ def protected(site):
         nodes = listed(site, "node", "ls")
         found.clear()
         for row in listed(site, "volume", "ls"):
-            if ["whole"] == [one["state"] for one in row["standbys"] or ()]:
+            if ["whole"] == [standby["state"] for standby in row["standbys"] or ()]:
                 found[int(row["name"][1:3])] = site[row["node"]], site[row["standbys"][0]["node"]]
-        is_calm = nodes and all(one["state"] == "ready" and not one["sickness"] for one in nodes)
+        is_calm = nodes and all(node["state"] == "ready" and not node["sickness"] for node in nodes)
         return is_calm and found.keys() == PORTS.keys()
 
     eventually(is_well)
@@ -109,19 +109,19 @@ def checked_writers(site):
         for name, server in site.servers.items()
     }
     with ExitStack() as stack:
-        for one in [stack.enter_context(one.writing()) for one in writers.values()]:
-            more_writes(one, 3)
+        for writer in [stack.enter_context(writer.writing()) for writer in writers.values()]:
+            more_writes(writer, 3)
         yield writers
         protected(site)
-        for one in writers.values():
-            more_writes(one, 3)
+        for writer in writers.values():
+            more_writes(writer, 3)
     for port in PORTS.values():
-        own = [one for name in site.servers for one in writers[port, name].confirmed]
+        own = [write for name in site.servers for write in writers[port, name].confirmed]
         rows = set(map(int, run("psql", site["a"], port, "-XAtc", "table writes").split()))
-        assert [] == [one for one in own if one.number not in rows]
-        for server in {one.server for one in own}:
-            last_s = max(one.sent_s for one in own if one.server == server)
-            assert all(one.confirmed_s > last_s for one in own if one.server > server)
+        assert [] == [write for write in own if write.number not in rows]
+        for server in {write.server for write in own}:
+            last_s = max(write.sent_s for write in own if write.server == server)
+            assert all(write.confirmed_s > last_s for write in own if write.server > server)
         log.warning("port %d: all %d confirmed rows are there", port, len(own))
 
 
@@ -175,7 +175,7 @@ def test_no_power_cut_under_pgbench_loses_a_row(site, count):
                 victim.cut_power()
                 cuts += 1
                 time.sleep(rng.uniform(0, 10))
-            site.boot(*(one.name for one in victims))
+            site.boot(*(victim.name for victim in victims))
             for port in PORTS.values():
                 more_writes(writers[port, victims[0].name], 3)
             places = protected(site) if rng.random() < 0.5 else places

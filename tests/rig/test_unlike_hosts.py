@@ -113,7 +113,7 @@ def test_short_names_resolve_whatever_ndots_the_host_or_the_file_has(shop):
 def test_tasks_share_a_network_to_which_the_engine_has_added_options(shop):
     for host, name in (("b", "shop_safe"), ("c", "shop_default")):
         listed = shop.hosts.engines[host].docker("network", "ls", "--format={{.Name}}")
-        assert [name] == [one for one in listed.split() if one.startswith(name)]
+        assert [name] == [word for word in listed.split() if word.startswith(name)]
     assert "c" == shop.ask("c", APART, "call beside 80")["node"]
 
 
@@ -166,13 +166,13 @@ def test_idle_connections_through_wireguard_are_reset_when_their_task_is_lost(sh
     with shop.rig.entered("a"):
         on_host = shop.connected("a", WEB)
     with on_host, shop.connected("a", WEB) as outside:
-        assert ["b", "b"] == [ask_over(one)["node"] for one in (on_host, outside)]
+        assert ["b", "b"] == [ask_over(sock)["node"] for sock in (on_host, outside)]
         shop.rig.unplug("b")
         try:
             eventually(lambda: web not in peers_of(pid))
-            for one in (on_host, outside):
+            for sock in (on_host, outside):
                 with pytest.raises(ConnectionError):
-                    one.recv(1)
+                    sock.recv(1)
         finally:
             shop.rig.plug("b")
     eventually(lambda: are_ready(shop.hosts))

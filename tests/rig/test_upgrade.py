@@ -122,7 +122,7 @@ class Cluster:
         self.old("deploy", "-p", stack, "-f", f"{stack}.yml")
 
     def sql(self, database: Database, statement: str) -> str | None:
-        address = next(one.address for one in self.site.servers.values() if one.is_on)
+        address = next(server.address for server in self.site.servers.values() if server.is_on)
         return postgres.query(address, statement, database.port)
 
     def rows(self, database: Database) -> set[int]:
@@ -157,11 +157,13 @@ class Cluster:
 
     def copies(self, database: Database) -> list[dict]:
         rows = (x for x in listed(self.site, "volume", "ls") if x["service"] == database.service)
-        return [one for row in rows for one in row["standbys"] or ()]
+        return [standby for row in rows for standby in row["standbys"] or ()]
 
     def is_in_sync(self) -> bool:
         """Return whether the standby of each database can take over."""
-        return all(["whole"] == [x["state"] for x in self.copies(one)] for one in self.databases)
+        return all(
+            ["whole"] == [x["state"] for x in self.copies(database)] for database in self.databases
+        )
 
     def is_copied(self, write: Write) -> bool:
         """Return whether `volume ls` says that the standby of `COPIED` has this write."""
@@ -174,8 +176,8 @@ class Cluster:
         addresses = [self.site[name].address for name in names]
         with ExitStack() as writers:
             yield {
-                one: writers.enter_context(Writer(addresses, port=one.port).writing())
-                for one in self.databases
+                database: writers.enter_context(Writer(addresses, port=database.port).writing())
+                for database in self.databases
             }
 
 
@@ -208,7 +210,7 @@ def old_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         site.variables |= {**storage.login, "MESHSWARM_BACKUP_PASSPHRASE": "correct horse"}
         made.old("backup", "enable", storage.repository("shop"), "--schedule=off", "--drill=off")
         # The first backup of the streamed database begins by itself.
-        eventually(lambda: any(one.ended_at_ms for one in state_of(site).backups.values()))
+        eventually(lambda: any(backup.ended_at_ms for backup in state_of(site).backups.values()))
         made.note("archived")
         made.note("saved")
         made.old("backup", "run")
@@ -225,7 +227,9 @@ def site(old_cluster: Cluster) -> Iterator[Site]:
 def containers(site: Site) -> list[str]:
     """Return the id of each running container, and when it has started."""
     listing = "docker ps -q | xargs -r docker inspect --format '{{.Id}} {{.State.StartedAt}}'"
-    return sorted(line for one in site.servers.values() for line in one.run(listing).splitlines())
+    return sorted(
+        line for server in site.servers.values() for line in server.run(listing).splitlines()
+    )
 
 
 def test_it_restarts_no_container_and_loses_no_request_or_write(old_cluster, site) -> None:
@@ -251,14 +255,14 @@ def test_it_restarts_no_container_and_loses_no_request_or_write(old_cluster, sit
     assert ([], 3) == (visitors.failed, len(set(visitors.pages)))
     for database, writer in writers.items():
         found = old_cluster.rows(database) - writer.in_doubt
-        assert {one.number for one in writer.confirmed} == found
-        assert 1 == len({one.server for one in writer.confirmed})
+        assert {write.number for write in writer.confirmed} == found
+        assert 1 == len({write.server for write in writer.confirmed})
     calls = site.meshswarm("logs", "t_caller").splitlines()[earlier_calls:]
     assert (True, []) == (len(calls) > 50, [line for line in calls if "FAILED" in line])
     assert (7, before) == (len(before), containers(site)), "a streamed standby is a container too"
     eventually(lambda: old_cluster.is_copied(last[COPIED]) and old_cluster.is_in_sync())
 
-    assert {__version__} == {one["version"] for one in site.rows("node", "ls")}
+    assert {__version__} == {row["version"] for row in site.rows("node", "ls")}
     assert all(this_build().name in running_release(site, name) for name in NAMES)
     assert old == site["c"].run("readlink /opt/meshswarm/previous")
     running = "readlink /proc/$(systemctl show --property MainPID --value meshswarm)/exe"
@@ -269,18 +273,18 @@ def test_it_restarts_no_container_and_loses_no_request_or_write(old_cluster, sit
 
 
 def test_the_copies_that_the_old_release_began_take_over(old_cluster, site) -> None:
-    assert {"a"} == {database_node(site, one.service) for one in old_cluster.databases}
+    assert {"a"} == {database_node(site, database.service) for database in old_cluster.databases}
     with old_cluster.writing("b", "c") as writers:
         last = {database: more_writes(writer) for database, writer in writers.items()}
         eventually(partial(old_cluster.is_copied, last[COPIED]))
-        copied = {one for one in old_cluster.rows(COPIED) if one <= last[COPIED].number}
+        copied = {row for row in old_cluster.rows(COPIED) if row <= last[COPIED].number}
         site["a"].run("sync; echo unsynced > /unsynced")
         site["a"].cut_power()
         for database, writer in writers.items():
             next_server(writer, last[database])
 
     assert copied <= old_cluster.rows(COPIED)
-    assert {one.number for one in writers[STREAMED].confirmed} <= old_cluster.rows(STREAMED)
+    assert {write.number for write in writers[STREAMED].confirmed} <= old_cluster.rows(STREAMED)
     site.boot("a")
     assert "" == site["a"].run("cat /unsynced 2>/dev/null || true"), "the cut was too gentle"
     eventually(lambda: all_ready(site) and old_cluster.is_in_sync())

@@ -76,7 +76,7 @@ class Scene:
     def settles_on(self, host: str) -> None:
         eventually(lambda: self.last().phase.is_over)
         assert self.last().phase.is_failure == (host == self.holder), self.last().message
-        eventually(lambda: [host] == [one.host for one in self.hosts.running("t_db")])
+        eventually(lambda: [host] == [task.host for task in self.hosts.running("t_db")])
         assert ([host], self._facts) == (self._copies(), facts_of(self.folder(host)))
         self.holder = host
         eventually(lambda: are_ready(self.hosts))

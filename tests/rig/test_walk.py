@@ -74,9 +74,11 @@ def under_compose(life):
 
 
 def assert_runs_as_before(old):
-    eventually(lambda: ["1,", ""] == [one.facts["rows"] for one in old.running()])
-    described = old.engines[0].inspected(*(one.id for one in old.running()))
-    assert {"always"} == {one["HostConfig"]["RestartPolicy"]["Name"] for one in described}
+    eventually(lambda: ["1,", ""] == [container.facts["rows"] for container in old.running()])
+    described = old.engines[0].inspected(*(container.id for container in old.running()))
+    assert {"always"} == {
+        container["HostConfig"]["RestartPolicy"]["Name"] for container in described
+    }
 
 
 def test_the_old_containers_run_again_if_the_stack_does_not_and_a_later_move_works(life):
@@ -99,7 +101,9 @@ def test_the_old_containers_run_again_if_the_stack_does_not_and_a_later_move_wor
     override.write_text(json.dumps({"services": services}))
     life.take(Step("edit version"))
     done = life.ours.run("up", "-d", "--yes")
-    assert ["", "2"] == [one.facts["version"] for one in life.ours.running()], done.stderr
+    assert ["", "2"] == [container.facts["version"] for container in life.ours.running()], (
+        done.stderr
+    )
     life.ours.run("cp", "src/.", f"{db}:/own").check_returncode()
     life.ours.run("cp", f"{db}:/own/.", "own").check_returncode()
     assert (life.folder / "own" / "Dockerfile").exists()
@@ -127,8 +131,8 @@ def test_a_project_moves_in_again_after_down_and_its_second_start_is_reported(li
     for row in (1, 2):  # the second time, the named volume has a standby already
         old.run("up", "-d", db).check_returncode()
         old.write(running := old.running(), row)
-        (mounts,) = (one["Mounts"] for one in old.engines[0].inspected(running[0].id))
-        (unnamed,) = (one["Name"] for one in mounts if one["Destination"] == "/unnamed")
+        (mounts,) = (container["Mounts"] for container in old.engines[0].inspected(running[0].id))
+        (unnamed,) = (mount["Name"] for mount in mounts if mount["Destination"] == "/unnamed")
         old.run("exec", "-T", db, "touch", f"/unnamed/{row}").check_returncode()
         done = run("up", "-d", "--yes", db)
         if row == 2:  # the stack's earlier volume must not silently replace Compose's newer one
@@ -138,7 +142,7 @@ def test_a_project_moves_in_again_after_down_and_its_second_start_is_reported(li
             assert 0 == removed.returncode, removed.stderr
             done = run("up", "-d", "--yes", db)
         assert (0, []) == (done.returncode, old.containers()), done.stderr
-        assert [old.rows] == [one.facts["rows"] for one in life.ours.running()]
+        assert [old.rows] == [container.facts["rows"] for container in life.ours.running()]
         assert f"{row}\n" == run("exec", db, "ls", "/unnamed").stdout
         if row == 1:
             run("down", "--yes").check_returncode()
@@ -183,7 +187,7 @@ def test_a_node_that_returns_starts_no_second_writer_beside_compose(life):
     assert [] == life.ours.running()
     for hint in hints:
         old.engines[0].docker(*hint.split())
-    eventually(lambda: ["1,"] == [one.facts["rows"] for one in life.ours.running()])
+    eventually(lambda: ["1,"] == [container.facts["rows"] for container in life.ours.running()])
     (stopped,) = old.engines[0].inspected(hint.split()[-1])
     assert "no" == stopped["HostConfig"]["RestartPolicy"]["Name"]
 

@@ -74,13 +74,13 @@ def psql(server, statement):
 
 
 def leader(site):
-    return next((one["name"] for one in listed(site, "node", "ls") if one["leader"]), None)
+    return next((row["name"] for row in listed(site, "node", "ls") if row["leader"]), None)
 
 
 def primary(site):
     """Wait until all is well, and return the name of the database's server."""
     eventually(lambda: all_ready(site) and has_whole_copy(site))
-    return next(one["node"] for one in site.rows("volume", "ls") if one["standbys"])
+    return next(row["node"] for row in site.rows("volume", "ls") if row["standbys"])
 
 
 def programs_for_tasks(server):
@@ -100,7 +100,7 @@ def checked_writer(site, name):
         yield writer
         more_writes(writer, 3)
     rows = set(map(int, psql(site[name], "table writes").split()))
-    assert [] == [one for one in writer.confirmed if one.number not in rows]
+    assert [] == [write for write in writer.confirmed if write.number not in rows]
 
 
 def test_create_makes_a_witness_without_docker(site):
@@ -126,7 +126,7 @@ def test_the_reports_know_the_witness(site):
     eventually(partial(postgres.query, site["a"].address, "select 1", PORT))
     psql(site["a"], postgres.WRITES)
     on = primary(site)
-    assert {one["node"] for one in site.rows("ps", "shop_everywhere")} == {"a", "b"}
+    assert {row["node"] for row in site.rows("ps", "shop_everywhere")} == {"a", "b"}
     assert "ms" not in site["c"].run("ls /sys/class/net")
 
     status, doctor = site.try_("status").stdout, site.try_("doctor", "-o", "json").stdout
@@ -168,14 +168,14 @@ def dropping(verb, source):
 
 def test_the_loss_of_the_witness_stops_nothing(site):
     on = primary(site)
-    before = {one["id"] for one in site.rows("ps") if one["state"] == "running"}
+    before = {row["id"] for row in site.rows("ps") if row["state"] == "running"}
     with checked_writer(site, other(on)):
         site["c"].cut_power()
         eventually(lambda: "witness c is down" in site.try_("status").stdout)
     assert "no majority" in site.try_("status").stdout
     site.boot("c")
     assert primary(site) == on
-    assert before == {one["id"] for one in site.rows("ps") if one["state"] == "running"}
+    assert before == {row["id"] for row in site.rows("ps") if row["state"] == "running"}
 
 
 def test_the_witness_tells_which_server_has_the_lossy_link(site):
@@ -197,7 +197,7 @@ def test_a_rolling_reboot_takes_all_three_in_turn(site):
         while waiting:
             eventually(lambda: command.done() or any(site[x].wants_reboot for x in waiting))
             assert not command.done(), command.result()
-            (off,) = (name for name, one in site.servers.items() if not one.is_on)
+            (off,) = (name for name, server in site.servers.items() if not server.is_on)
             site.boot(off)
             waiting.remove(off)
         command.result()
@@ -208,7 +208,7 @@ def test_a_witness_is_added_to_a_manager_and_a_worker(site):
     site["c"].run("meshswarm node leave && meshswarm uninstall --yes")
     site.meshswarm("node", "demote", "b")
     assert "promote b to a manager" in site.meshswarm("node", "add", "--witness", "root@c", "-y")
-    rows = {one["name"]: (one["witness"], one["votes"]) for one in site.rows("node", "ls")}
+    rows = {row["name"]: (row["witness"], row["votes"]) for row in site.rows("node", "ls")}
     assert rows == {"a": (False, True), "b": (False, True), "c": (True, True)}
 
 

@@ -83,7 +83,9 @@ def test_a_mistake_of_the_controllers_is_found(monkeypatch: pytest.MonkeyPatch, 
     bite.mistake(monkeypatch)
     seeds = dict.fromkeys((bite.first, *range(1, SEEDS + 1)))
     runs = (run(seed, safety_ms=TROUBLE_MS, is_wild=bite.is_wild) for seed in seeds)
-    found = next((one.violation for one in runs if one.violation is not None), "nothing found")
+    found = next(
+        (result.violation for result in runs if result.violation is not None), "nothing found"
+    )
     assert re.search(bite.words, found)
 
 

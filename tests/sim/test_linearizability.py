@@ -158,10 +158,10 @@ def test_a_long_history_with_many_unknown_writes_is_decided() -> None:
 
 def explained(history: tuple[Operation, ...]) -> bool:
     """By definition: some subset that holds all answered ones, in some order, explains them."""
-    unknown = [one for one in history if one.returned is None]
-    known = [one for one in history if one.returned is not None]
+    unknown = [operation for operation in history if operation.returned is None]
+    known = [operation for operation in history if operation.returned is not None]
     subsets = [
-        [one for bit, one in enumerate(unknown) if mask >> bit & 1]
+        [operation for bit, operation in enumerate(unknown) if mask >> bit & 1]
         for mask in range(1 << len(unknown))
     ]
     return any(agrees(order) for subset in subsets for order in permutations([*known, *subset]))

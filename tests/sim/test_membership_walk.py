@@ -161,9 +161,9 @@ class Walk:
     def leader(self) -> NodeId:
         """Return the leader, as soon as there is one in the newest term."""
         while True:
-            leaders = [one for one in self.world.managers() if one.leads]
+            leaders = [manager for manager in self.world.managers() if manager.leads]
             if leaders:
-                return max(leaders, key=lambda one: one.driver.core.term).id
+                return max(leaders, key=lambda process: process.driver.core.term).id
             self.world.clock.run_until(self.world.clock.now_ms + LOOK_MS)
 
     def written(self) -> list[int]:
@@ -203,12 +203,12 @@ def test_a_manager_that_was_cut_off_hears_a_leader_that_joined_meanwhile() -> No
         world.network.cuts |= walk.away
         walk.add(as_worker=True)
         while (leader := walk.leader()) != "m4":
-            old = next(one for one in world.managers() if one.id == leader)
+            old = next(manager for manager in world.managers() if manager.id == leader)
             old.carry_out(partial(old.driver.transfer_leadership, NodeId("m4")))
             world.clock.run_until(world.clock.now_ms + ELECTION_MS)
         world.network.cuts.clear()
         index, until_ms = world.checkers.states.newest.index, world.clock.now_ms + STEP_MS
-        process = next(one for one in world.managers() if one.id == behind)
+        process = next(manager for manager in world.managers() if manager.id == behind)
         while process.driver.feed.view.index < index:
             assert world.clock.now_ms < until_ms, f"{behind} is at {process.driver.feed.view.index}"
             world.clock.run_until(world.clock.now_ms + LOOK_MS)

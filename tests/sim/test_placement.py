@@ -46,7 +46,7 @@ def _shows(mistake: Mistake, seed: int, rule: Rule) -> bool:
     return is_broken and not _breaks(seed, rule)
 
 
-@pytest.mark.parametrize("mistake", BITES, ids=lambda one: one.__name__)
+@pytest.mark.parametrize("mistake", BITES, ids=lambda kind: kind.__name__)
 def test_a_mistake_is_found(mistake: Mistake) -> None:
     first, rule = BITES[mistake]
     assert any(_shows(mistake, seed, rule) for seed in (first, *range(1, SEEDS + 1)))
@@ -54,7 +54,9 @@ def test_a_mistake_is_found(mistake: Mistake) -> None:
 
 def test_every_mistake_and_every_rule_has_its_bite() -> None:
     made = vars(placement).values()
-    assert {one for one in made if getattr(one, "__module__", "") == placement.__name__} == {*BITES}
+    assert {task for task in made if getattr(task, "__module__", "") == placement.__name__} == {
+        *BITES
+    }
     assert {rule for _, rule in BITES.values()} == set(Rule)
 
 

@@ -49,7 +49,7 @@ def agree(views):
 
 def test_the_stories_have_claims_of_both_kinds():
     by_node = (found for seed in range(1, 5) for _, (_, _, found) in history(seed))
-    purposes = {one.purpose for found in by_node for one in chain(*found.values())}
+    purposes = {claim.purpose for found in by_node for claim in chain(*found.values())}
     assert {"to start there", "for its move"} == purposes
 
 

@@ -46,7 +46,7 @@ class Small:
         nodes = self.world.hosts
         self.until(lambda: set(nodes) == set(self.view.nodes) and self.all_ready(nodes))
         self.user.loop.spawn(self._deploy())
-        self.until(lambda: sum(one.is_healthy for one in self.live) == replicas)
+        self.until(lambda: sum(task.is_healthy for task in self.live) == replicas)
         self.run(DISTURBED_MS)  # now every agent can be held to its deadlines
 
     async def _deploy(self) -> None:
@@ -58,7 +58,7 @@ class Small:
 
     @property
     def live(self) -> list[Task]:
-        return [one for one in self.view.tasks.values() if one.is_live]
+        return [task for task in self.view.tasks.values() if task.is_live]
 
     def state(self, node: str) -> NodeState:
         return self.view.nodes[NodeId(node)].state
@@ -104,14 +104,14 @@ class Small:
 def test_a_cut_that_silences_most_nodes_is_waited_out() -> None:
     small = Small(workers=8, replicas=8)
     workers = {f"w{number}" for number in range(1, 9)}
-    before = {one.id for one in small.live}
+    before = {task.id for task in small.live}
     small.cut(workers)
     small.run(12_000)
     assert {small.state(node) for node in workers} == {NodeState.SUSPECT}
     assert tell_mass_outage(small.view).startswith("mass outage: 8 of 11 nodes")
     small.heal()
     small.until(lambda: small.all_ready(workers))
-    assert (before, "") == ({one.id for one in small.live}, tell_mass_outage(small.view))
+    assert (before, "") == ({task.id for task in small.live}, tell_mass_outage(small.view))
 
 
 def test_a_majority_that_is_gone_for_good_is_given_up_in_the_end() -> None:
@@ -119,10 +119,10 @@ def test_a_majority_that_is_gone_for_good_is_given_up_in_the_end() -> None:
     dead = {f"w{number}" for number in range(1, 8)}
     for node in dead:
         small.world.kill(NodeId(node), power=True)
-    took_ms = small.until(lambda: all(one.node_id == "w8" for one in small.live))
+    took_ms = small.until(lambda: all(task.node_id == "w8" for task in small.live))
     policy = small.world.shape.policy
     assert took_ms > policy.storm_after_ms + 6 * policy.storm_pause_ms - HEARTBEAT_MS
-    small.until(lambda: sum(one.is_healthy for one in small.live) == 8)
+    small.until(lambda: sum(task.is_healthy for task in small.live) == 8)
 
 
 # --- one node, one manager ------------------------------------------------------------------------
@@ -137,7 +137,7 @@ def test_a_broken_connection_makes_a_node_suspect_before_its_silence_does() -> N
 
 def test_the_workers_of_a_dead_manager_have_time_to_find_another() -> None:
     small = Small(workers=4, replicas=4)
-    workers, before = ("w1", "w2", "w3", "w4"), {one.id for one in small.live}
+    workers, before = ("w1", "w2", "w3", "w4"), {task.id for task in small.live}
     dead, seen = small.serving("w1"), set[NodeState]()
     small.world.kill(NodeId(dead), power=True)
     for _ in range(10_000 // STEP_MS):
@@ -145,7 +145,7 @@ def test_the_workers_of_a_dead_manager_have_time_to_find_another() -> None:
         seen |= {small.state(node) for node in workers}
     assert NodeState.DOWN not in seen
     assert small.state(dead) is NodeState.DOWN
-    assert before == {one.id for one in small.live}
+    assert before == {task.id for task in small.live}
 
 
 # --- what fences itself -------------------------------------------------------------------------
@@ -157,7 +157,9 @@ def test_what_is_cut_off_is_ended_there_before_it_begins_elsewhere() -> None:
     assert old.node_id is not None
     small.cut({old.node_id})
     ended_ms = small.until(lambda: not small.world.hosts[NodeId(str(old.node_id))].running())
-    begun_ms = small.until(lambda: any(one.id != old.id and one.is_healthy for one in small.live))
+    begun_ms = small.until(
+        lambda: any(task.id != old.id and task.is_healthy for task in small.live)
+    )
     assert 7_000 <= ended_ms <= 12_000
     assert begun_ms > 0
     small.heal()
@@ -184,7 +186,7 @@ def _heard_in_one_direction(small: Small) -> None:
     server = small.serving(node)
     small.cut({node}, {"m1", "m2", "m3"} - {server})
     small.cut({server}, {"m1", "m2", "m3"} - {server}, one_way=True)
-    small.until(lambda: any(one.id != old.id and one.is_healthy for one in small.live))
+    small.until(lambda: any(task.id != old.id and task.is_healthy for task in small.live))
 
 
 def test_a_manager_vouches_for_nothing_that_the_leader_does_not_know() -> None:
@@ -228,7 +230,7 @@ def test_a_new_leader_waits_as_if_it_had_heard_of_the_node_just_now() -> None:
             LastHeard.__init__(process.manager._heard, process.id, 0.0)
     small.cut({node}, {leader})
     small.world.kill(NodeId(leader))
-    small.until(lambda: any(one.id != old.id and one.is_healthy for one in small.live))
+    small.until(lambda: any(task.id != old.id and task.is_healthy for task in small.live))
     assert small.world.hosts[NodeId(node)].running() == []
 
 
@@ -247,4 +249,4 @@ def test_a_flapping_node_stays_unstable_whoever_leads() -> None:
     small.world.kill(NodeId(small.leader()))
     small.until(lambda: small.state("w1") is NodeState.READY)
     assert trusted_at_ms <= small.view.clock_ms
-    assert all(one.node_id == "w2" for one in small.live if one.created_at_ms < trusted_at_ms)
+    assert all(task.node_id == "w2" for task in small.live if task.created_at_ms < trusted_at_ms)

@@ -95,7 +95,7 @@ class Release:
             if rows and mark != seen:
                 seen, self.steps = mark, self.steps + 1
                 if self.steps == self.kill_at:
-                    leader = next(one for one in self.world.managers() if one.leads)
+                    leader = next(manager for manager in self.world.managers() if manager.leads)
                     self.world.kill(leader.id)
                     self.world.clock.after(AWAY_MS, partial(self.world.start, leader.id))
 

@@ -44,7 +44,7 @@ BITES: dict[Mistake, tuple[int, str]] = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mistake", sampled(list(BITES), in_ci=3), ids=lambda one: one.__name__)
+@pytest.mark.parametrize("mistake", sampled(list(BITES), in_ci=3), ids=lambda kind: kind.__name__)
 def test_a_mistake_is_found(monkeypatch: pytest.MonkeyPatch, mistake: Mistake) -> None:
     mistake(monkeypatch)
     first, words = BITES[mistake]
@@ -59,7 +59,9 @@ def test_a_copy_that_is_behind_since_a_takeover_folds_under_the_lost_host() -> N
 
 def test_every_mistake_has_its_bite() -> None:
     made = vars(standbys).values()
-    assert {one for one in made if getattr(one, "__module__", "") == standbys.__name__} == {*BITES}
+    assert {task for task in made if getattr(task, "__module__", "") == standbys.__name__} == {
+        *BITES
+    }
 
 
 @pytest.mark.slow

@@ -154,7 +154,9 @@ def test_a_mistake_is_found(monkeypatch: pytest.MonkeyPatch, bite: Bite) -> None
     found = (
         bite.runs(seed).violation for seed in dict.fromkeys((bite.first, *range(1, SEEDS + 1)))
     )
-    assert re.search(bite.words, next((one for one in found if one is not None), "nothing found"))
+    assert re.search(
+        bite.words, next((path for path in found if path is not None), "nothing found")
+    )
 
 
 def test_every_mistake_has_its_bite() -> None:

@@ -43,17 +43,17 @@ def until(world, holds, limit_ms=60_000):
 
 
 def leaders(world):
-    return [one.id for one in world.managers() if one.leads]
+    return [manager.id for manager in world.managers() if manager.leads]
 
 
 def process(world, name):
-    return next(one for one in world.managers() if one.id == name)
+    return next(manager for manager in world.managers() if manager.id == name)
 
 
 def has_server_as_leader(world, besides=()):
     """Return whether a server leads, and has committed an entry of its own term."""
     leading = (process(world, x).driver for x in leaders(world) if x not in (WITNESS, *besides))
-    return any(one.feed.view.term == one.core.term for one in leading)
+    return any(manager.feed.view.term == manager.core.term for manager in leading)
 
 
 @contextmanager
@@ -145,7 +145,7 @@ def hands_over_to_a_silent_server(patch):
     right = witness.successors
 
     def successors(view, status, has_space):
-        peers = tuple(evolve(one, match=1, recent_active=True) for one in status.peers)
+        peers = tuple(evolve(peer, match=1, recent_active=True) for peer in status.peers)
         return right(view, evolve(status, peers=peers), lambda _: True)
 
     patch.setattr(witness, "successors", successors)

@@ -22,7 +22,9 @@ def _commands(row: VolumeGroup) -> tuple[st.SearchStrategy[Command], ...]:
     """
     key, nodes = st.just(row.id), st.sampled_from([row.primary, B.id, C.id, A.id])
     number, revision = (st.sampled_from([n, n, n, n - 1]) for n in (row.takeovers, row.revision))
-    names = st.sampled_from([f"{row.revision}-7-0", "1-6-0", "", *(one.name for one in row.kept)])
+    names = st.sampled_from(
+        [f"{row.revision}-7-0", "1-6-0", "", *(snapshot.name for snapshot in row.kept)]
+    )
     changes = st.dictionaries(st.sampled_from(["data", "wal"]), st.sampled_from(Change))
     report = {"id": key, "node_id": nodes, "revision": revision, "takeover": number}
     return (
@@ -62,10 +64,10 @@ def _commands(row: VolumeGroup) -> tuple[st.SearchStrategy[Command], ...]:
 
 
 def _check(before: VolumeGroup, after: VolumeGroup) -> None:
-    standbys = {one.node_id for one in after.standbys}
+    standbys = {standby.node_id for standby in after.standbys}
     assert after.primary not in standbys
     assert standbys.isdisjoint(after.dropped)
-    assert after.takeover is not None or not any(one.offer for one in after.standbys)
+    assert after.takeover is not None or not any(standby.offer for standby in after.standbys)
     assert before.started_epoch <= after.started_epoch <= after.epoch
     assert after.revision - before.revision >= after.epoch - before.epoch >= 0
     if after.primary != before.primary:

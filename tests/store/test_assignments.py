@@ -39,7 +39,7 @@ def test_a_new_task_is_told_which_volumes_its_slot_left_there() -> None:
     tasks = [task(db, slot, N1, TaskState.ASSIGNED, id=f"t{slot}") for slot in (1, 2, 3)]
     found = assignments_of(view([N1, N2], [db], tasks, held_volumes=rows), N1.id)
     assert {"t1": ("data",), "t2": (), "t3": ()} == {
-        task_id: one.kept_volumes for task_id, one in found.items()
+        task_id: assignment.kept_volumes for task_id, assignment in found.items()
     }
 
 
@@ -66,7 +66,7 @@ def test_only_a_task_that_starts_is_told_the_corrected_port_of_its_route():
     starts = evolve(starts, status=evolve(starts.status, health=Health.STARTING))
     before, after = (view([N1], [routed(x), service(ENTRY)], [RUNS, starts]) for x in (80, 3000))
     sent = SentAssignments(N1.id)
-    assert {one.route_ports for one in sent.all(before).upserts} == {(80,)}
+    assert {assignment.route_ports for assignment in sent.all(before).upserts} == {(80,)}
     assert concerns_all_nodes(before, after, [(Table.SERVICES, WEB.id)])
     [told] = sent.next(after, None).upserts
     assert (told.task.id, told.route_ports) == ("starts", (3000,))
@@ -85,14 +85,17 @@ def keys(*names: str) -> frozenset[Key]:
 def test_a_change_names_new_stopped_and_forgotten_tasks(changed: frozenset[Key] | None) -> None:
     sent = SentAssignments(N1.id)
     first = sent.all(view([N1], [WEB], [RUNS, DEAD]))
-    assert (True, ["runs", "dead"]) == (first.full, [one.task.id for one in first.upserts])
+    assert (True, ["runs", "dead"]) == (
+        first.full,
+        [assignment.task.id for assignment in first.upserts],
+    )
     stopped = evolve(RUNS, desired=DesiredState.SHUTDOWN)
     new, other = task(WEB, 3, N1, id="new"), task(WEB, 4, N2, id="other")
     later = view([N1, N2], [WEB], [stopped, new, other])
     change = sent.next(later, changed)
     assert change is not None
     assert (False, later.index, ("dead",)) == (change.full, change.index, change.removed)
-    assert ["new", "runs"] == [one.task.id for one in change.upserts]
+    assert ["new", "runs"] == [assignment.task.id for assignment in change.upserts]
     assert sent.next(later, changed) is None
 
 
@@ -141,5 +144,7 @@ def test_the_tasks_of_several_parts_come_in_order() -> None:
     number = 3 * PART + 1
     there = view([N1], [WEB], [task(WEB, slot + 1, N1) for slot in range(number)])
     sent = SentAssignments(N1.id)
-    assert [one.task.slot - 1 for one in sent.all(there).upserts] == list(range(number))
+    assert [assignment.task.slot - 1 for assignment in sent.all(there).upserts] == list(
+        range(number)
+    )
     assert sent.next(view([N1], [WEB]), None).removed == tuple(sorted(there.tasks))

@@ -46,7 +46,9 @@ def test_only_the_latest_steps_are_kept():
     view = deployed(View())
     for after in range(3, 20):
         view = commit(view, step(view, after)).view
-    assert [one.after for one in scaling_of(view, web(view)).steps] == [*range(20 - KEPT_STEPS, 20)]
+    assert [step.after for step in scaling_of(view, web(view)).steps] == [
+        *range(20 - KEPT_STEPS, 20)
+    ]
 
 
 @pytest.mark.parametrize(("most", "replicas"), [(20, 9), (6, 6)])

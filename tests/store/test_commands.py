@@ -33,7 +33,7 @@ def test_commands_are_read_as_they_were_written(commands: tuple[Simple, ...]) ->
 
 @given(alike)
 def test_encoded_commands_are_grouped_as_they_are(commands: tuple[Simple, ...]) -> None:
-    encoded = group_of([encode_command(one) for one in commands])
+    encoded = group_of([encode_command(command) for command in commands])
     assert Group(commands=commands) == decode_command(encoded)
 
 
@@ -42,10 +42,10 @@ def test_runs_in_logs_of_version_0_1_are_read(commands: tuple[Simple, ...]) -> N
     runs: list[object] = []
     for name, some in groupby(commands, lambda command: type(command).__name__):
         maps = [codec.unstructure(command, type(command)) for command in some]
-        if len({tuple(one) for one in maps}) == 1:  # the same attributes have a value
-            runs.append([name, {field: [one[field] for one in maps] for field in maps[0]}])
+        if len({tuple(pair) for pair in maps}) == 1:  # the same attributes have a value
+            runs.append([name, {field: [pair[field] for pair in maps] for field in maps[0]}])
         else:
-            runs += [one | {"$": name} for one in maps]
+            runs += [pair | {"$": name} for pair in maps]
     logged = codec.dumps({"$": "Batch", "commands": runs})
     assert Batch(commands=commands) == decode_command(logged)
 

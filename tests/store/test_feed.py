@@ -37,7 +37,7 @@ def test_only_the_tables_asked_for_are_sent() -> None:
     whole = view([N1], [WEB], [task(WEB, 1, N1)])
     part = only(whole, frozenset({Table.TASKS}))
     assert (0, 0, 1) == (len(part.nodes), len(part.services), len(part.tasks))
-    assert [task(WEB, 1, N1).id] == [one.id for one in part.tasks_on(N1.id)]
+    assert [task(WEB, 1, N1).id] == [task.id for task in part.tasks_on(N1.id)]
 
 
 @pytest.mark.parametrize("number", ["", "x", "1/1", "01", " 1", "9" * 5_000, "-1"])
@@ -55,7 +55,7 @@ def test_a_delta_carries_rows_and_deletions() -> None:
     second = commit(first.view, SetDesired(task_id=task(WEB, 2).id, desired=DesiredState.SHUTDOWN))
     delta = delta_of(second.view, first.changed | second.changed, ALL)
     assert (("tasks", "dead"),) == delta.deleted
-    assert [task(WEB, 2).id] == [one.id for one in delta.tasks]
+    assert [task(WEB, 2).id] == [task.id for task in delta.tasks]
     assert follow(only(before, ALL), delta) == only(second.view, ALL)
     assert [] == list(deltas_of(second.view, [], ALL, 10))
     pieces = list(deltas_of(second.view, first.changed | second.changed, ALL, 1))

@@ -66,7 +66,7 @@ class Log:
 
     @property
     def drift(self):
-        return {part: (one.what, one.by) for part, one in self.row.drift.items()}
+        return {part: (drift.what, drift.by) for part, drift in self.row.drift.items()}
 
     def poll(self, name, content=None):
         readings = {"shop": Reading(fingerprint=(content or name).encode())}

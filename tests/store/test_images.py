@@ -68,9 +68,11 @@ def test_only_the_newest_builds_of_removed_services_stay(monkeypatch):
     monkeypatch.setattr(images, "KEPT_OF_REMOVED", 2)
     view = pushed(View(), TWO, "base")  # no deploy has built it
     builds = [ONE, *(manifest_of(b"x%d" % number) for number in range(4))]
-    for number, one in enumerate(builds):
-        view = commit(view, PutImage(manifest=one, nodes=()), at_ms=number).view
-        naming = NameImage(digest=one.digest, name="app", stack=f"pr{number}", sources=one.digest)
+    for number, manifest in enumerate(builds):
+        view = commit(view, PutImage(manifest=manifest, nodes=()), at_ms=number).view
+        naming = NameImage(
+            digest=manifest.digest, name="app", stack=f"pr{number}", sources=manifest.digest
+        )
         view = commit(view, naming).view
     view, later_ms = deployed(view, ONE), 2 * images.GRACE_MS
 

@@ -54,8 +54,8 @@ class Members:
         self.now_ms = NOW_MS
         self.view: View = view(
             [
-                evolve(node(one.name), id=id_of(one.name), role=NodeRole(one.role.value))
-                for one in rows
+                evolve(node(member.name), id=id_of(member.name), role=NodeRole(member.role.value))
+                for member in rows
             ]
         )
         self.do(ImportMembers(members=tuple(rows)))
@@ -73,8 +73,8 @@ class Members:
     def falls_silent(self, *names: str) -> None:
         """These nodes are down from now on."""
         nodes = [
-            evolve(one, state=NodeState.DOWN) if one.name in names else one
-            for one in self.view.nodes.values()
+            evolve(node, state=NodeState.DOWN) if node.name in names else node
+            for node in self.view.nodes.values()
         ]
         self.view = evolve(self.view, nodes=view(nodes).nodes)
 

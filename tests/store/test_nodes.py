@@ -36,7 +36,7 @@ def test_a_task_without_data_keeps_no_dead_worker():
 def test_a_worker_that_is_down_is_forgotten_with_its_past_tasks():
     applied = commit(_with(NodeState.DOWN), FORGET)
     assert applied.outcome.effects == (("n4", "removed"),)
-    assert [one.name for one in applied.view.nodes.values()] == ["n1"]
+    assert [node.name for node in applied.view.nodes.values()] == ["n1"]
     assert not applied.view.tasks
 
 

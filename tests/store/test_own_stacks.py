@@ -27,7 +27,9 @@ def test_views_and_deltas_have_only_the_keys_stacks():
         world.propose(PutStack(spec=StackSpec(name=stack, services=(spec,)), note=RevisionNote()))
     world.settle()
     view, tables = world.view, frozenset(Table)
-    keys = [(one, key) for one in tables - {Table.REVISIONS} for key in getattr(view, one.value)]
+    keys = [
+        (table, key) for table in tables - {Table.REVISIONS} for key in getattr(view, table.value)
+    ]
     delta = codec.encode(own_delta(delta_of(view, keys, tables), view, KEY))
     for data in (delta, b"".join(view_slices(readable_view(view, KEY), tables))):
         assert [b"<shop>"] == [x for x in (b"<shop>", b"<shop_two>", b"shop_two_web") if x in data]

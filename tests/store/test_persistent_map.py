@@ -129,5 +129,5 @@ def test_differing_yields_each_key_once_in_which_two_dicts_differ(size, changes)
                 rows[key] = value
         history.append((model, draft.finish()))
     history.append((model, Map(model)))
-    for (one, own), (other, its) in product(history, repeat=2):
-        assert differing(one, other) == sorted(own.differing(its))
+    for (first, own), (other, its) in product(history, repeat=2):
+        assert differing(first, other) == sorted(own.differing(its))

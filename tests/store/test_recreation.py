@@ -21,5 +21,5 @@ def test_a_task_that_has_outlived_a_bad_release_is_recreated():
 
     world.do(release("good", recreated=("t_web",)))
 
-    (live,) = (one.id for one in world.view.tasks.values() if one.is_live)
+    (live,) = (task.id for task in world.view.tasks.values() if task.is_live)
     assert old != live

@@ -62,9 +62,9 @@ OLD = after(
 
 def test_the_old_nodes_are_gone_and_their_names_are_free() -> None:
     made = after(OLD, BeginAnew(manager=FIRST, secrets_keys={"k": b"for the new n1"}))
-    assert ["old-n1", "old-old-n2", "old2-n2"] == [one.name for one in made.sorted_nodes()]
-    assert {NodeState.DOWN} == {one.state for one in made.nodes.values()}
-    assert {NodeRole.WORKER} == {one.role for one in made.nodes.values()}
+    assert ["old-n1", "old-old-n2", "old2-n2"] == [node.name for node in made.sorted_nodes()]
+    assert {NodeState.DOWN} == {node.state for node in made.nodes.values()}
+    assert {NodeRole.WORKER} == {node.role for node in made.nodes.values()}
     assert "restored from a backup" in made.nodes[node("n2").id].message
     assert made.nodes[node("n2").id].id == made.tasks_of(service("web").id)[0].node_id
     assert decode_view(encode_view(made)) == made

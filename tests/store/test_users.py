@@ -128,7 +128,7 @@ def test_removing_a_stack_leaves_its_tasks_to_the_controllers() -> None:
     assert (("shop_web", "removed"),) == applied.outcome.effects
     assert not applied.view.services
     assert not applied.view.stacks
-    assert [web.id] == [one.service_id for one in applied.view.tasks_of(web.id)]
+    assert [web.id] == [task.service_id for task in applied.view.tasks_of(web.id)]
     assert applied.view.spec_of(applied.view.tasks_of(web.id)[0]).task == web.spec.task
 
 

@@ -42,9 +42,9 @@ def test_what_nobody_is_called_is_not_found(text: str) -> None:
 def test_rows_come_in_a_stable_order() -> None:
     dead = task(WEB, 1, N1, id="aaa", created_at_ms=NOW_MS + 1)
     rows = view([N1], [WEB], [task(WEB, 2, N1), dead, task(WEB, 1, N1, id="z")])
-    assert [one.id for one in rows.tasks_of(WEB.id)] == ["z", "aaa", "web-2"]
-    assert [one.id for one in unplaced_tasks(HERE)] == ["abd"]
-    assert [one.name for one in HERE.sorted_nodes()] == ["n1", "n2"]
+    assert [task.id for task in rows.tasks_of(WEB.id)] == ["z", "aaa", "web-2"]
+    assert [task.id for task in unplaced_tasks(HERE)] == ["abd"]
+    assert [node.name for node in HERE.sorted_nodes()] == ["n1", "n2"]
 
 
 def test_an_older_view_does_not_change_when_a_newer_one_is_made() -> None:
@@ -63,7 +63,7 @@ def test_a_large_view_is_encoded_in_small_slices_sorted_by_key() -> None:
     assert decoded == large
     assert list(view_slices(decoded)) == slices
     names = [row["id"] for part in slices[1:] for row in codec.loads(part)[1] if "spec" in row]  # type: ignore[index]
-    assert names == sorted(one.id for one in services)
+    assert names == sorted(service.id for service in services)
 
 
 def test_a_view_that_lacks_a_slice_is_refused() -> None:

@@ -35,7 +35,7 @@ config = st.builds(
     created_at_ms=numbers,
     updated_at_ms=numbers,
 )
-configs = st.lists(config, max_size=12, unique_by=lambda one: one.name)
+configs = st.lists(config, max_size=12, unique_by=lambda config: config.name)
 
 
 def _view(rows: Iterable[Config]) -> View:

@@ -145,7 +145,7 @@ def test_releases_replace_their_oldest_snapshot_and_users_have_a_limit() -> None
     for number in range(1, KEPT_RELEASES + 2):
         world.propose(KeepSnapshot(id=world.row.id, stack="s", stack_revision=number))
     wanted = [*[0] * MAX_KEPT, *range(2, KEPT_RELEASES + 2)]
-    assert wanted == [one.stack_revision for one in world.row.kept]
+    assert wanted == [snapshot.stack_revision for snapshot in world.row.kept]
 
 
 # --- the stream of assignments ------------------------------------------------------------------
@@ -153,11 +153,13 @@ def test_releases_replace_their_oldest_snapshot_and_users_have_a_limit() -> None
 
 def test_the_primary_gets_a_task_with_a_lease_and_the_standby_gets_the_images() -> None:
     world = StandbyWorld.with_db()
-    primary, standby, other = (SentAssignments(one.id).all(world.view) for one in (A, B, C))
+    primary, standby, other = (SentAssignments(node.id).all(world.view) for node in (A, B, C))
     (task,) = primary.upserts
     assert (world.row.id, LEASE_S) == (task.volume_group, task.spec.stop_after_s)
-    assert [(world.row, ())] == [(one.row, one.images) for one in primary.volume_groups or ()]
-    assert ["db"] == [image.image for one in standby.volume_groups or () for image in one.images]
+    assert [(world.row, ())] == [(group.row, group.images) for group in primary.volume_groups or ()]
+    assert ["db"] == [
+        image.image for group in standby.volume_groups or () for image in group.images
+    ]
     assert other.volume_groups is None
 
 
@@ -177,12 +179,12 @@ def test_a_task_that_waits_for_its_volume_to_go_back_is_sent_again_without_a_vol
     world, sent = StandbyWorld.with_db(), SentAssignments(A.id)
     world.slow = {A.id}
     world.deploy(stateful("db", "data", standby=None))
-    (waiting,) = (one for one in sent.all(world.view).upserts if one.task.is_live)
+    (waiting,) = (upsert for upsert in sent.all(world.view).upserts if upsert.task.is_live)
     assert world.row.id == waiting.volume_group
     world.propose(primary_report(world.row))
     change = sent.next(world.view, None)
     assert change is not None
-    (free,) = (one for one in change.upserts if one.task.is_live)
+    (free,) = (upsert for upsert in change.upserts if upsert.task.is_live)
     assert ("", None) == (free.volume_group, free.spec.stop_after_s)
 
 

@@ -49,7 +49,7 @@ class Host:
 
     def running(self) -> list[Held]:
         """What runs here, wanted or not."""
-        return [one for one in self.held.values() if one.state is HeldState.RUNNING]
+        return [held for held in self.held.values() if held.state is HeldState.RUNNING]
 
 
 class AgentsWorld(ModelWorld):
@@ -83,7 +83,8 @@ class AgentsWorld(ModelWorld):
         host = self.hosts[node.id]
         host.sent = None
         host.records = {
-            one: plan.seen(TaskRecord(task_id=one), held) for one, held in host.held.items()
+            task_id: plan.seen(TaskRecord(task_id=task_id), held)
+            for task_id, held in host.held.items()
         }
 
     def lose_power(self, node: Node) -> None:

@@ -147,7 +147,9 @@ async def browsing(chromium: str, address: str | Path, **options: Any) -> AsyncI
         context.set_default_timeout(PATIENCE_S * 1000)
         context.on("weberror", lambda error: faults.append(str(error.error)))
         context.on("console", lambda line: "Policy" in line.text and faults.append(line.text))
-        context.on("request", lambda one: one.url.startswith(address) or faults.append(one.url))
+        context.on(
+            "request", lambda request: request.url.startswith(address) or faults.append(request.url)
+        )
         try:
             yield await context.new_page()
         finally:

@@ -192,16 +192,16 @@ def view(
     each job's run."""
     services, tasks = tuple(services), tuple(tasks)
     rows = {(row.service_id, row.number): row for row in revisions}
-    for one in services:
-        for number in range(1, one.revision + 1):
+    for each_service in services:
+        for number in range(1, each_service.revision + 1):
             added = Revision(
-                service_id=one.id,
+                service_id=each_service.id,
                 number=number,
-                task=one.spec.task,
-                depends_on=one.spec.depends_on,
+                task=each_service.spec.task,
+                depends_on=each_service.spec.depends_on,
                 created_at_ms=NOW_MS,
             )
-            rows.setdefault((one.id, number), added)
+            rows.setdefault((each_service.id, number), added)
     for orphan in tasks:
         added = Revision(
             service_id=orphan.service_id,
@@ -230,7 +230,7 @@ def _is_job(row: Service) -> bool:
 
 def with_rows(before: View, *tasks: Task) -> View:
     """The view with these tasks instead of those with their ids."""
-    kept = {one.id: one for one in before.tasks.values()} | {one.id: one for one in tasks}
+    kept = {task.id: task for task in before.tasks.values()} | {task.id: task for task in tasks}
     return build_view(
         evolve(before, index=Index(before.index + 1)),
         nodes=tuple(before.nodes.values()),

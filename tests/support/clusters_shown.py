@@ -256,7 +256,7 @@ def usage_of(view: View, rounds: int = 60) -> Usage:
         answers = {}
         for node in view.nodes.values():
             seed = sum(byte * place for place, byte in enumerate(node.name.encode()))
-            running = (one for one in view.tasks_on(node.id) if one.is_healthy)
+            running = (task for task in view.tasks_on(node.id) if task.is_healthy)
             answers[node.id] = NodeStats(
                 at_ns=number * step_ns,
                 cpus=8,
@@ -265,15 +265,17 @@ def usage_of(view: View, rounds: int = 60) -> Usage:
                 memory_used_bytes=((11 + seed % 14) << 30) + (number << 24),
                 free_bytes=548 << 30,
                 tasks={
-                    one.id: TaskStats(
-                        cpu_ns=spent(one.id, 0.3, number),
-                        memory_bytes=(150 + sum(one.id.encode()) % 90) << 20,
+                    task.id: TaskStats(
+                        cpu_ns=spent(task.id, 0.3, number),
+                        memory_bytes=(150 + sum(task.id.encode()) % 90) << 20,
                         pids=1,
                     )
-                    for one in running
+                    for task in running
                 },
             )
-        up = {key: one for key, one in answers.items() if view.nodes[key].state is NodeState.READY}
+        up = {
+            key: stats for key, stats in answers.items() if view.nodes[key].state is NodeState.READY
+        }
         at_ms = view.clock_ms - (rounds - number) * step_ns // 10**6
         usage = with_round(usage, view, up, list(view.services), at_ms)
     busy = Requests(per_s=28.4, error_share=0.002, p95_ms=41)

@@ -301,13 +301,15 @@ grouped: st.SearchStrategy[Simple | Batch] = simple | st.builds(
 def aimed(command: Command, view: View) -> Command:
     """The command with rows' ids in the view instead of places; some still aim at nothing."""
     if isinstance(command, Group):
-        return evolve(command, commands=tuple(_aimed_batch(one, view) for one in command.commands))
+        return evolve(
+            command, commands=tuple(_aimed_batch(other, view) for other in command.commands)
+        )
     return _aimed_batch(command, view)
 
 
 def _aimed_batch(command: Simple | Batch, view: View) -> Simple | Batch:
     if isinstance(command, Batch):
-        return evolve(command, commands=tuple(_aimed(one, view) for one in command.commands))
+        return evolve(command, commands=tuple(_aimed(other, view) for other in command.commands))
     return _aimed(command, view)
 
 

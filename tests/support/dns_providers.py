@@ -84,16 +84,16 @@ class Bind:
             self.host, ZONE, port=self.port, keyring=self._keys(), relativize=False
         )
         return {
-            (name.to_text(True), one.rdtype.name, one.to_text().rstrip("."), ttl)
-            for name, ttl, one in dns.zone.from_xfr(parts, relativize=False).iterate_rdatas()
-            if one.rdtype.name not in ("SOA", "NS")
+            (name.to_text(True), record.rdtype.name, record.to_text().rstrip("."), ttl)
+            for name, ttl, record in dns.zone.from_xfr(parts, relativize=False).iterate_rdatas()
+            if record.rdtype.name not in ("SOA", "NS")
         }
 
     def answers(self, name: str) -> list[str]:
         """Return the addresses that a resolver gets for the name."""
         query = dns.message.make_query(name, "A")
         found = dns.query.tcp(query, self.host, PATIENCE_S, self.port).answer
-        return sorted(one.to_text() for some in found for one in some if one.rdtype.name == "A")
+        return sorted(node.to_text() for some in found for node in some if node.rdtype.name == "A")
 
     def _keys(self) -> Any:
         return dns.tsigkeyring.from_text({"cluster": TOKEN})
@@ -159,7 +159,10 @@ class Cloudflare:
         self.records.append(self._checked(body, uuid.uuid4().hex))
 
     def rows(self) -> set[Row]:
-        return {(one["name"], one["type"], one["content"], one["ttl"]) for one in self.records}
+        return {
+            (record["name"], record["type"], record["content"], record["ttl"])
+            for record in self.records
+        }
 
     def answer(self, method: str, url: str, authorization: str, body: Any) -> dict[str, Any]:
         """Return the fields of a successful answer. Raises `RefusalError`."""
@@ -186,7 +189,7 @@ class Cloudflare:
     def _write(self, method: str, record_id: str, body: Any) -> dict[str, Any]:
         if len(self.writes) >= self.writes_left:
             raise RefusalError(403, 10000, "Authentication error")
-        others = [one for one in self.records if one["id"] != record_id]
+        others = [record for record in self.records if record["id"] != record_id]
         if method != "POST" and others == self.records:
             raise RefusalError(404, 81044, "Record does not exist.")
         new = [] if method == "DELETE" else [self._checked(body, record_id or uuid.uuid4().hex)]
@@ -208,10 +211,10 @@ class Cloudflare:
         )
         if any(faults):
             raise RefusalError(400, 1004, "DNS Validation Error")
-        for one in (x for x in self.records if x["name"] == name and x["id"] != record_id):
-            if (one["type"], one["content"]) == (kind, content):
+        for record in (x for x in self.records if x["name"] == name and x["id"] != record_id):
+            if (record["type"], record["content"]) == (kind, content):
                 raise RefusalError(400, 81058, "An identical record already exists.")
-            if is_proxiable and one["proxiable"] and "CNAME" in (kind, one["type"]):
+            if is_proxiable and record["proxiable"] and "CNAME" in (kind, record["type"]):
                 raise RefusalError(400, 81053, "A record with that host already exists.")
         defaults = {"proxied": False, "comment": None, "tags": [], "settings": {}, "meta": {}}
         fixed = {"id": record_id, "proxiable": is_proxiable}

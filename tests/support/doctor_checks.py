@@ -34,7 +34,7 @@ check_backups = _as_check(backups.of_backups)
 
 def _only(check: str, view: View, now_ms: int = 0) -> Iterator[Finding]:
     found = problems_in(view, now_ms)
-    return findings_of(one for one in found if one.code.check == check)
+    return findings_of(problem for problem in found if problem.code.check == check)
 
 
 def check_git(facts: ClusterFacts) -> Iterator[Finding]:
@@ -65,16 +65,18 @@ def check_overlay(nodes: Sequence[Node], networks: Sequence[Network]) -> Iterato
 def check_services(view: View, explained: Collection[str]) -> Iterator[Finding]:
     """Judge the services, except those that are explained."""
     found = [*_only("data", view), *_only("services", view)]
-    return (one for one in found if one.problem and one.problem.subject not in explained)
+    return (
+        finding for finding in found if finding.problem and finding.problem.subject not in explained
+    )
 
 
 def check_outages(view: View, found: Iterable[Outage]) -> Iterator[Finding]:
     """Return an error for each outage."""
-    return findings_of(of_outage(view, one) for one in found)
+    return findings_of(of_outage(view, outage) for outage in found)
 
 
 def check_data(tasks: Sequence[Task]) -> Iterator[Finding]:
     """Return an error for each task that waits for a mount."""
     waiting = (x for x in tasks if x.is_live and x.status.reason is Reason.MOUNT_FAILED)
-    said = (f"{one.service_name}: {one.status.message}" for one in waiting)
+    said = (f"{task.service_name}: {task.status.message}" for task in waiting)
     return (error("data", text, hint="meshswarm help volumes") for text in said)

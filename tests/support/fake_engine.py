@@ -67,8 +67,10 @@ class Container:
 
     def start(self) -> None:
         """Let it run."""
-        running = [one for one in self.engine.containers.values() if one.state == "running"]
-        self.beside = [one.name for one in running if one.slot == self.slot and one is not self]
+        running = [other for other in self.engine.containers.values() if other.state == "running"]
+        self.beside = [
+            other.name for other in running if other.slot == self.slot and other is not self
+        ]
         self.state, self.started_at = "running", _now()
         self.engine.tell("start", self)
 
@@ -110,7 +112,7 @@ class Container:
     def volumes(self) -> dict[str, str]:
         """The names of its volumes, by where it has them."""
         mounts = self.config["HostConfig"].get("Mounts") or ()
-        return {one["Target"]: one["Source"] for one in mounts if one["Type"] == "volume"}
+        return {mount["Target"]: mount["Source"] for mount in mounts if mount["Type"] == "volume"}
 
     def listed(self) -> Json:
         """As `GET /containers/json` says it."""
@@ -265,8 +267,8 @@ class FakeEngine:
                     return 200, []
                 case "GET", ["containers", "json"]:
                     wanted = json.loads(query.get("filters", "{}")).get("label", ())
-                    found = [one for one in self.containers.values() if one.has_labels(wanted)]
-                    return 200, [one.listed() for one in found]
+                    found = [made for made in self.containers.values() if made.has_labels(wanted)]
+                    return 200, [container.listed() for container in found]
                 case "POST", ["containers", "create"]:
                     return self._create(query.get("name", ""), body, query.get("platform", ""))
                 case "GET", ["images", *name, "json"]:
@@ -286,12 +288,14 @@ class FakeEngine:
                     return 404, f"the fake engine knows no {method} {path}"
 
     def _volume(self, method: str, named: list[str], filters: Json) -> Answer:
-        used = {name for one in self.containers.values() for name in one.volumes.values()}
+        used = {
+            name for container in self.containers.values() for name in container.volumes.values()
+        }
         if not named:
             wanted = filters.get("label", ())
-            found = [one for one in self.volumes.values() if _has_labels(one["Labels"], wanted)]
+            found = [row for row in self.volumes.values() if _has_labels(row["Labels"], wanted)]
             if "dangling" in filters:
-                found = [one for one in found if one["Name"] not in used]
+                found = [path for path in found if path["Name"] not in used]
             return 200, {"Volumes": found}
         if named[0] not in self.volumes:
             return 404, "no such volume"
@@ -373,7 +377,9 @@ class FakeEngine:
 
     def _found(self, name: str) -> Container | None:
         known = self.containers.values()
-        return next((one for one in known if name in (one.name, one.id)), None)
+        return next(
+            (container for container in known if name in (container.name, container.id)), None
+        )
 
 
 def _has_labels(labels: Json, wanted: Iterable[str]) -> bool:

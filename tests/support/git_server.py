@@ -229,7 +229,7 @@ def sshd_command(folder):
     script = 'mount --bind "$0" /etc/passwd && exec env "$@"'
     words = ["unshare", "-m", "sh", "-c", script, folder / "passwd", f"LD_LIBRARY_PATH={libraries}"]
     parts = UNPACKED.glob("usr/lib/openssh/sshd-*")  # from OpenSSH 9.8 on
-    options = [f"-o{one.name.replace('-', '')}Path={one}" for one in parts]
+    options = [f"-o{part.name.replace('-', '')}Path={part}" for part in parts]
     return [*words, UNPACKED / "usr/sbin/sshd", *options]
 
 

@@ -29,5 +29,5 @@ def resolve(site: Site, pebble: Authority, domains: Sequence[str], names: Sequen
     (root,) = pebble.trust.get_ca_certs(binary_form=True)
     (roots := site.home / "root.pem").write_text(ssl.DER_cert_to_PEM_cert(root))
     addresses = ",".join(site[name].address for name in names)
-    settings = "".join(f'resolve "{one}:443:{addresses}"\n' for one in domains)
+    settings = "".join(f'resolve "{domain}:443:{addresses}"\n' for domain in domains)
     (site.home / ".curlrc").write_text(f"{settings}cacert {roots}\nno-progress-meter\n")

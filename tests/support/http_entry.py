@@ -45,9 +45,9 @@ def put_traefik(folder: Path, *engines: str) -> None:
         for loader in Path("/").glob("lib*/ld-linux*"):  # conda-forge's build starts with it
             packed.add(loader)
     imports = [
-        subprocess.Popen(["docker", "-H", one, "import", archive, TRAEFIK]) for one in engines
+        subprocess.Popen(["docker", "-H", engine, "import", archive, TRAEFIK]) for engine in engines
     ]
-    assert {0} == {one.wait() for one in imports}
+    assert {0} == {process.wait() for process in imports}
 
 
 def free_ports(count: int) -> list[int]:
@@ -125,7 +125,7 @@ def load(*requests: Callable[[], Answer], pause_s: float = 0.04) -> Iterator[lis
         while not stop.wait(pause_s):
             answers.append(request())
 
-    threads = [threading.Thread(target=repeat, args=(one,)) for one in requests]
+    threads = [threading.Thread(target=repeat, args=(request,)) for request in requests]
     for thread in threads:
         thread.start()
     try:
@@ -156,7 +156,7 @@ def site_certificate(
     """Return a self-signed certificate that is valid between these days from now, and its key."""
     key = ec.generate_private_key(curve())
     name = x509.Name.from_rfc4514_string(f"CN={common_name or hosts[0]}")
-    begin, end = (datetime.now(UTC) + timedelta(days=one) for one in days)
+    begin, end = (datetime.now(UTC) + timedelta(days=day) for day in days)
     made = x509.CertificateBuilder(
         name, name, key.public_key(), x509.random_serial_number(), begin, end
     )
@@ -207,7 +207,9 @@ def authority(folder: Path, address: str, http_port: int, dns_port: int = 0) -> 
         "httpPort": http_port,
     }
     (folder / "pebble.json").write_text(json.dumps({"pebble": settings}))
-    off = [f"-{one}=" for one in ("http01", "https01", "tlsalpn01", "defaultIPv4", "defaultIPv6")]
+    off = [
+        f"-{option}=" for option in ("http01", "https01", "tlsalpn01", "defaultIPv4", "defaultIPv6")
+    ]
     usage = subprocess.run(["pebble-challtestsrv", "-h"], capture_output=True, check=False).stderr
     serving = "-dnsserver" if b"-dnsserver" in usage else "-dns01"  # newer versions renamed it
     off += ["-doh="] if b"-doh" in usage else []

@@ -66,10 +66,10 @@ class JobCluster:
 
     def end(self, state: TaskState = TaskState.COMPLETE) -> None:
         """What runs ends."""
-        for one in self.view.tasks.values():
-            if one.node_id is not None and not one.status.state.is_terminal:
-                report = TaskReport(task_id=one.id, status=TaskStatus(state=state))
-                self.propose(ReportTasks(node_id=one.node_id, reports=(report,)))
+        for task in self.view.tasks.values():
+            if task.node_id is not None and not task.status.state.is_terminal:
+                report = TaskReport(task_id=task.id, status=TaskStatus(state=state))
+                self.propose(ReportTasks(node_id=task.node_id, reports=(report,)))
         self.control()
 
     def job(self, name: str = "s_job") -> Job:

@@ -228,7 +228,9 @@ class JoiningWorld(World):
     def __init__(self, rng: random.Random, shape: Shape, listener: Listener | None = None) -> None:
         assert shape.managers == 1, "the others join"
         clients = (OPERATOR, *shape.client_ids)
-        self._clients = tuple(ClientRow(name=one, public_key=key_of(one)) for one in clients)
+        self._clients = tuple(
+            ClientRow(name=client, public_key=key_of(client)) for client in clients
+        )
         self._rows = {NodeId("m1"): [row_of("m1", NodeRole.MANAGER)]}
         """The nodes in the settings file of each host that has joined."""
         super().__init__(rng, shape, listener)
@@ -305,7 +307,7 @@ class JoiningWorld(World):
         answer = await self._ask(name, token.managers, request)
         self.trace.log("join", f"{name} is a {answer.roster.role.value}")
         host = self.hosts[NodeId(name)]
-        others = [one.name for one in answer.roster.managers if one.name != name]
+        others = [manager.name for manager in answer.roster.managers if manager.name != name]
         self._rows[host.id] = [
             row_of(name, answer.roster.role),
             *(row_of(other, NodeRole.MANAGER) for other in others),

@@ -33,7 +33,7 @@ def lag(manager: Manager) -> None:
 
 async def leader_and_laggard(cluster: Managers) -> tuple[Manager, Manager]:
     leader = await cluster.leads()
-    follower = next(one for one in cluster.members if one is not leader)
+    follower = next(member for member in cluster.members if member is not leader)
     await until(follower.has_members)
     lag(follower)
     return leader, follower

@@ -13,8 +13,8 @@ _open_since: dict[str, str] = {}
 def note_end_of(test: str) -> None:
     """Note the descriptors that this test has left open."""
     listed = os.listdir(FOLDER)  # also has the listing's own descriptor, which is closed by now
-    still_open = [one for one in listed if os.path.lexists(f"{FOLDER}/{one}")]
-    found = {one: _open_since.get(one, test) for one in still_open}
+    still_open = [container for container in listed if os.path.lexists(f"{FOLDER}/{container}")]
+    found = {item: _open_since.get(item, test) for item in still_open}
     _open_since.clear()
     _open_since.update(found)
 
@@ -22,4 +22,4 @@ def note_end_of(test: str) -> None:
 def origins(failure: str) -> list[str]:
     """Return a line for each unclosed descriptor in the failure that an earlier test opened."""
     named = sorted(set(UNCLOSED.findall(failure)) & _open_since.keys())
-    return [f"descriptor {one} was left open by {_open_since[one]}" for one in named]
+    return [f"descriptor {name} was left open by {_open_since[name]}" for name in named]

@@ -27,14 +27,14 @@ class LocalRegistry:
         list(self.api.build(fileobj=recipe, tag=f"{self.name}:{tag}", rm=True))
         said = list(self.api.push(self.name, tag, stream=True, decode=True))
         digest = self.api.inspect_distribution(f"{self.name}:{tag}")["Descriptor"]["digest"]
-        assert not any("error" in one for one in said), said
+        assert not any("error" in notice for notice in said), said
         self.api.remove_image(f"{self.name}:{tag}")
         return digest
 
     def in_engine(self):
         """Return the engine's images with the label, by its value."""
         found = self.api.images(all=True, filters={"label": self.label})
-        return {one["Labels"][self.label]: one["Id"] for one in found}
+        return {path["Labels"][self.label]: path["Id"] for path in found}
 
 
 @contextmanager
@@ -59,7 +59,7 @@ def local_registry(folder):
             yield registry
         finally:
             server.kill()
-            for one in client.api.containers(all=True, filters={"label": registry.label}):
-                client.api.remove_container(one["Id"], force=True)
+            for container in client.api.containers(all=True, filters={"label": registry.label}):
+                client.api.remove_container(container["Id"], force=True)
             for image_id in registry.in_engine().values():
                 client.api.remove_image(image_id, force=True)

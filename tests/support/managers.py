@@ -205,7 +205,7 @@ class Managers:
         them, or only those named."""
         manager = Manager(name, self._directory / name, self)
         if known:
-            manager.known = lambda: [manager.peer, *(one.peer for one in known)]
+            manager.known = lambda: [manager.peer, *(manager.peer for manager in known)]
         self.members.append(manager)
         manager.start()
         await until(lambda: manager.address is not None)

@@ -38,20 +38,20 @@ def outlook(*tasks, nodes=None, services=None, encrypted=False, silent=()):
     """Return what node n1 sees. Its containers have started unless they wait."""
     nodes = nodes or [node(1), node(2), node(3)]
     services = services or [service("web")]
-    virtual = {one.id: f"10.208.20.{at}" for at, one in enumerate(services, 1)}
+    virtual = {service.id: f"10.208.20.{at}" for at, service in enumerate(services, 1)}
     network = Network(
         name=NET, pool=DEFAULT_POOL, number=1, mtu=1390, services=virtual, encrypted=encrypted
     )
     routes = Routes(
-        nodes=Map({one.id: one for one in nodes}),
+        nodes=Map({node.id: node for node in nodes}),
         networks=Map({NET: network}),
-        services=Map({one.id: one for one in services}),
-        tasks=Map({one.task_id: one for one in tasks}),
+        services=Map({service.id: service for service in services}),
+        tasks=Map({task.task_id: task for task in tasks}),
     )
     containers = {
-        one.task_id: Inside(address=one.addresses[NET], is_balanced=True)
-        for one in tasks
-        if one.node_id == "n1" and one.addresses and one.standing is not Standing.WAITING
+        task.task_id: Inside(address=task.addresses[NET], is_balanced=True)
+        for task in tasks
+        if task.node_id == "n1" and task.addresses and task.standing is not Standing.WAITING
     }
     return Outlook(routes=routes, me=nodes[0], containers=containers, silent=frozenset(silent))
 

@@ -48,11 +48,11 @@ class World(ModelWorld):
 
     @property
     def phases(self):
-        return [one.phase.value for one in self.pool.state.nodes]
+        return [node.phase.value for node in self.pool.state.nodes]
 
     @property
     def names(self):
-        return [one.name for one in self.pool.state.nodes]
+        return [node.name for node in self.pool.state.nodes]
 
     def serve(self, replicas, name="web", **fields):
         fields = {"reservations": CPU, **fields}

@@ -63,7 +63,7 @@ class Shop(Database):
 
     def row(self):
         rows = view(self.hosts).volume_sets.values()
-        return next(one for one in rows if f"shop_data{self.major}" in one.names)
+        return next(group for group in rows if f"shop_data{self.major}" in group.names)
 
     def choose(self, major, tag):
         self.major, target = major, postgres.volume_of(major)
@@ -87,6 +87,6 @@ class Shop(Database):
         return done
 
     def sql(self, *statements):
-        options = shlex.join(f"-c{one}" for one in statements)
+        options = shlex.join(f"-c{statement}" for statement in statements)
         psql = f"meshswarm exec -T db psql -U anna -qAt -v ON_ERROR_STOP=1 {options} shop"
         return self.shell(psql).stdout.split()

@@ -118,7 +118,7 @@ class Disk:
         places = {}
         for number, inode in enumerate(self.contents, 1):
             places[inode] = -number
-            for name in (name for name, one in self.names[-1].items() if one == inode):
+            for name in (name for name, other in self.names[-1].items() if other == inode):
                 (directory / name).write_bytes(self.contents[inode])
                 places[inode] = (directory / name).stat().st_ino
         return Disk(
@@ -129,7 +129,7 @@ class Disk:
                 places[inode]: data for inode, data in self.durable.items() if inode in places
             },
             contents={places[inode]: data for inode, data in self.contents.items()},
-            names=[{name: places[inode] for name, inode in one.items()} for one in self.names],
+            names=[{name: places[inode] for name, inode in other.items()} for other in self.names],
             retired=-len(places),
         )
 

@@ -81,7 +81,9 @@ class Registry:
             config=self._blob("container.image.v1+json", json.dumps(config).encode()),
             layers=[self._blob("image.rootfs.diff.tar.gzip", gzip.compress(layer, 1))],
         )
-        both = [{**image, "platform": one} for one in (ours, {**ours, "architecture": other})]
+        both = [
+            {**image, "platform": platform} for platform in (ours, {**ours, "architecture": other})
+        ]
         return str(self._manifest("manifest.list", "1", manifests=both)["digest"])
 
     def _blob(self, kind: str, data: bytes) -> dict[str, object]:

@@ -49,12 +49,12 @@ def all_ready(site: Site) -> bool:
 
 def has_whole_copy(site: Site) -> bool:
     """Return whether the cluster's one standby can take over."""
-    copies = (one for row in listed(site, "volume", "ls") for one in row["standbys"] or ())
-    return ["whole"] == [one["state"] for one in copies]
+    copies = (standby for row in listed(site, "volume", "ls") for standby in row["standbys"] or ())
+    return ["whole"] == [copy["state"] for copy in copies]
 
 
 def database_node(site: Site, service: str) -> str:
-    (node,) = {one["node"] for one in site.rows("ps", service) if one["state"] == "running"}
+    (node,) = {row["node"] for row in site.rows("ps", service) if row["state"] == "running"}
     return node
 
 

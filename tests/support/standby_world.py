@@ -40,7 +40,8 @@ def stateful(
 ) -> ServiceSpec:
     """Return a service of containers with these volumes; `fields` are those of `service_spec`."""
     mounts = tuple(
-        Mount(kind=MountKind.VOLUME, source=one, target=f"/{at}") for at, one in enumerate(volumes)
+        Mount(kind=MountKind.VOLUME, source=volume, target=f"/{at}")
+        for at, volume in enumerate(volumes)
     )
     spec = service_spec(name, runtime=RuntimeKind.DOCKER, image=name, mounts=mounts, **fields)
     return evolve(spec, standby=standby)
@@ -86,9 +87,9 @@ class StandbyWorld(ModelWorld):
         """Let the node report these conditions, and no others."""
         self.do(symptoms_report(one, *kinds))
 
-    def check(self, one: Node, obstacle: str = "db: there is no /etc/site.conf") -> None:
+    def check(self, each_node: Node, obstacle: str = "db: there is no /etc/site.conf") -> None:
         """Let the node report the result of its check whether it could start the only group."""
-        self.do(ReportStartCheck(id=self.row.id, node_id=one.id, obstacle=obstacle))
+        self.do(ReportStartCheck(id=self.row.id, node_id=each_node.id, obstacle=obstacle))
 
     def wait(self, duration_ms: int) -> None:
         """Let time pass. The leader wakes up only when it has asked for that."""
@@ -123,16 +124,20 @@ class StandbyWorld(ModelWorld):
     def _reports(self) -> list[GroupReport]:
         found: list[GroupReport] = []
         for row in sorted_groups(self.view):
-            found += [ReportDropped(id=row.id, node_id=one) for one in row.dropped]
+            found += [ReportDropped(id=row.id, node_id=node_id) for node_id in row.dropped]
             users = tasks_using(self.view, row.primary, row.changes)
             is_used = any(task.status.state is TaskState.RUNNING for task in users)
-            is_due = not row.is_ready or not all(one.is_taken for one in row.kept)
+            is_due = not row.is_ready or not all(snapshot.is_taken for snapshot in row.kept)
             if is_due and not is_used and not row.is_ended:
-                found.append(primary_report(row, kept=tuple(one.name for one in row.kept)))
+                found.append(
+                    primary_report(row, kept=tuple(snapshot.name for snapshot in row.kept))
+                )
             if row.is_ready and row.primary not in self.dead_since:
-                copying = (one for one in row.standbys if one.state is CopyState.COPYING)
-                found += [standby_report(row, one.node_id) for one in copying]
-        return [one for one in found if one.node_id not in {*self.slow, *self.dead_since}]
+                copying = (
+                    standby for standby in row.standbys if standby.state is CopyState.COPYING
+                )
+                found += [standby_report(row, standby.node_id) for standby in copying]
+        return [report for report in found if report.node_id not in {*self.slow, *self.dead_since}]
 
     def offer(self, by: Node, number: int = 7, age_ms: int | None = 0) -> None:
         """Offer a snapshot that had all writes `age_ms` before the primary fell silent."""
@@ -166,7 +171,7 @@ class StandbyWorld(ModelWorld):
 
     def standbys(self) -> str:
         """Return the names of the only volume group's standbys, as one word."""
-        return "".join(self.view.nodes[one.node_id].name for one in self.row.standbys)
+        return "".join(self.view.nodes[standby.node_id].name for standby in self.row.standbys)
 
 
 def primary_report(row: VolumeGroup, **fields: Any) -> ReportPrimary:
@@ -181,9 +186,11 @@ def standby_report(
     return ReportStandby(id=row.id, node_id=node_id, revision=row.revision, state=state, **fields)
 
 
-def symptoms_report(one: Node, *kinds: ConditionKind) -> ReportSymptoms:
+def symptoms_report(each_node: Node, *kinds: ConditionKind) -> ReportSymptoms:
     """Return a node's report that it has these conditions."""
     symptoms = Symptoms(
         conditions=tuple(NodeCondition(kind, f"its {kind.value} fails") for kind in kinds)
     )
-    return ReportSymptoms(node_id=one.id, incarnation=one.incarnation, symptoms=symptoms)
+    return ReportSymptoms(
+        node_id=each_node.id, incarnation=each_node.incarnation, symptoms=symptoms
+    )

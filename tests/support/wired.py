@@ -57,7 +57,9 @@ def settled(view: View, seconds: int = 3) -> View:
 
 def member(name: str, *networks: str | NetworkUse, **fields: Any) -> ServiceSpec:
     """Return a service of containers in these networks."""
-    uses = tuple(NetworkUse(name=one) if isinstance(one, str) else one for one in networks)
+    uses = tuple(
+        NetworkUse(name=network) if isinstance(network, str) else network for network in networks
+    )
     return service_spec(name, runtime=RuntimeKind.DOCKER, image="x", networks=uses, **fields)
 
 

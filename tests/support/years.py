@@ -108,7 +108,7 @@ class Life(UncheckedWorld, pool_world.World):
 
     def _running(self, name):
         tasks = self.view.tasks_of(self.view.service_ids[name])
-        return next(one for one in tasks if one.status.state is TaskState.RUNNING)
+        return next(task for task in tasks if task.status.state is TaskState.RUNNING)
 
     def _alert(self):
         """Queue the alerts. The receiver never takes one."""
@@ -160,7 +160,7 @@ class Life(UncheckedWorld, pool_world.World):
         self.do(commands.RunJob(job_id=self.view.job_ids["shop_mail"]))
         self.work()
         end = TaskState.FAILED if self.rounds % 3 == 2 else TaskState.COMPLETE
-        for task in sorted(self.view.tasks.values(), key=lambda one: one.id):
+        for task in sorted(self.view.tasks.values(), key=lambda task: task.id):
             if task.service_id in self.view.runs and not task.status.state.is_terminal:
                 self.report(task, end, Reason.EXITED)
 
@@ -219,8 +219,8 @@ class Life(UncheckedWorld, pool_world.World):
         self.do(backups.BeginBackup())
         key = backup_under_way(self.view).id
         data = [
-            Part(kind=PartKind.DATA, name=one.name, node=one.node, slots=one.slots)
-            for one in data_in(self.view)
+            Part(kind=PartKind.DATA, name=data.name, node=data.node, slots=data.slots)
+            for data in data_in(self.view)
         ]
         others = [Part(kind=kind, name=kind.value) for kind in (PartKind.IMAGES, PartKind.STATE)]
         for part in (*data, *others):
@@ -234,12 +234,12 @@ class Life(UncheckedWorld, pool_world.World):
         self.do(backups.ForgetBackups(ids=tidying(self.view, listed).backups))
         self.do(backups.EndBackup(id=key))
         row = Restore(id="", title="shop_db", backup=key, node_id=self.row.primary, parts=(*data,))
-        for one in (
+        for restore in (
             evolve(row, id=f"d{self.rounds}", is_drill=True),
             evolve(row, id=f"o{self.rounds}", opening=Opening(stack="shop")),
         ):
-            self.do(backups.BeginRestores(restores=(one,)))
-            self.do(backups.AdvanceRestore(id=one.id, attempt=0, phase=RestorePhase.OVER))
+            self.do(backups.BeginRestores(restores=(restore,)))
+            self.do(backups.AdvanceRestore(id=restore.id, attempt=0, phase=RestorePhase.OVER))
 
     def _log_in(self):
         digest = digest_of(b"%d" % self.rounds)

@@ -120,8 +120,8 @@ class Bench:
 
     def memory_bytes(self) -> dict[str, int]:
         """Return the memory of meshswarm's own processes on each server that is on."""
-        running = (one for one in self.site.servers.values() if one.is_on)
-        return {one.name: 1024 * sum(map(int, one.run(MEMORY).split())) for one in running}
+        running = (server for server in self.site.servers.values() if server.is_on)
+        return {server.name: 1024 * sum(map(int, server.run(MEMORY).split())) for server in running}
 
 
 def side_by_side[T](apps: Sequence[App], work: Callable[[App], T]) -> dict[App, T]:

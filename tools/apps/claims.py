@@ -22,7 +22,9 @@ def loss_s(sentences: Iterable[str]) -> float | None:
     Without a bound, the loss is infinite. The cluster gives these figures only in words, and
     corrects a figure by rewriting its event.
     """
-    return max((_bound_s(one) for one in sentences if _TAKEOVER.search(one)), default=None)
+    return max(
+        (_bound_s(sentence) for sentence in sentences if _TAKEOVER.search(sentence)), default=None
+    )
 
 
 def _bound_s(sentence: str) -> float:
@@ -34,30 +36,36 @@ def _bound_s(sentence: str) -> float:
 
 def promise(forecast: Row, stack: str) -> Promise:
     """Return the worst that the JSON of `simulate` predicts for a service of the stack."""
-    services = [one for one in forecast["services"] if one["name"].startswith(f"{stack}_")]
-    outage_ms = max((one["longest_outage_ms"] for one in services), default=0)
+    services = [
+        service for service in forecast["services"] if service["name"].startswith(f"{stack}_")
+    ]
+    outage_ms = max((service["longest_outage_ms"] for service in services), default=0)
     return Promise(
-        outage_s=None if any(one["is_out"] for one in services) else outage_ms / 1_000,
-        loss_s=loss_s(sentence for one in services for sentence in one["standby"]),
+        outage_s=None if any(service["is_out"] for service in services) else outage_ms / 1_000,
+        loss_s=loss_s(sentence for service in services for sentence in service["standby"]),
     )
 
 
 def verdict(status: Row, stack: str) -> Promise:
     """Return what the JSON of `status` promises for the loss of any one server."""
-    for one in status.get("verdicts") or ():
-        if one["stack"] == stack and one["survives"]:
-            return Promise(outage_s=one["back_s"], loss_s=one["loss_s"])
+    for row in status.get("verdicts") or ():
+        if row["stack"] == stack and row["survives"]:
+            return Promise(outage_s=row["back_s"], loss_s=row["loss_s"])
     return Promise(outage_s=None)
 
 
 def report(events: Sequence[Row], status: Row, stack: str, exit_code: int | None) -> Report:
     """Return what these events of volumes, and the JSON of `status`, say about the stack."""
     problems = status.get("problems")
-    own = (one for one in troubles(problems or ()) if one["subject"].partition("_")[0] == stack)
+    own = (
+        trouble
+        for trouble in troubles(problems or ())
+        if trouble["subject"].partition("_")[0] == stack
+    )
     return Report(
         exit_code=exit_code,
-        loss_s=loss_s(one["message"] for one in events if f"{stack}_" in one["message"]),
-        problems=tuple(one["sentence"] for one in own),
+        loss_s=loss_s(event["message"] for event in events if f"{stack}_" in event["message"]),
+        problems=tuple(address["sentence"] for address in own),
         may_have_more=problems is None,
     )
 
@@ -67,8 +75,8 @@ def is_protected(volumes: Sequence[Row]) -> bool:
     return all(
         not row["takeover"]
         and any(
-            one["state"] in ("whole", "synchronous") and one["node_state"] == "ready"
-            for one in row["standbys"]
+            standby["state"] in ("whole", "synchronous") and standby["node_state"] == "ready"
+            for standby in row["standbys"]
         )
         for row in volumes
         if row["standbys"] is not None

@@ -108,8 +108,8 @@ def stock() -> Path:
         call("cp", "--archive", f"{usual}/.", folder)
         with mirror.filling(folder) as url:
             for name, plan in PLANS.items():
-                packed = [(one / "layer.tar.gz").read_bytes() for one in layers[name]]
-                digests = [(one / "digest").read_text() for one in layers[name]]
+                packed = [(layer / "layer.tar.gz").read_bytes() for layer in layers[name]]
+                digests = [(layer / "digest").read_text() for layer in layers[name]]
                 mirror.push(url, name, plan.settings.configuration(digests), packed)
 
     folders = (usual, *(folder for some in layers.values() for folder in some))
@@ -143,7 +143,7 @@ def _from_recipe(name: str, below: Sequence[Path]) -> Path:
     def build(folder: Path) -> None:
         for part in ("files", "work", "root"):
             (folder / part).mkdir()
-        lower = ":".join(str(one / "files") for one in reversed(below))
+        lower = ":".join(str(layer / "files") for layer in reversed(below))
         script = ("sh", "-ec", RUN_RECIPE, "sh", lower, folder, recipe, debian.PATH)
         call("unshare", "--mount", *script)
         # An overlay marks a deleted file with a device. No recipe needs a deletion to last.

@@ -91,13 +91,13 @@ class Visit:
 
 def failures(visits: Sequence[Visit]) -> dict[str, int]:
     """Return the number of failed requests for each cause."""
-    return dict(Counter(one.failure for one in visits if one.failure).most_common())
+    return dict(Counter(visit.failure for visit in visits if visit.failure).most_common())
 
 
 def since_last_failure(visits: Sequence[Visit]) -> list[Visit]:
     """Return the visits that began later than any failed one. Visits overlap while some hang."""
-    last_s = max((one.began_s for one in visits if one.failure), default=float("-inf"))
-    return [one for one in visits if one.began_s > last_s]
+    last_s = max((visit.began_s for visit in visits if visit.failure), default=float("-inf"))
+    return [visit for visit in visits if visit.began_s > last_s]
 
 
 def outage_s(visits: Sequence[Visit]) -> float | None:
@@ -109,8 +109,8 @@ def outage_s(visits: Sequence[Visit]) -> float | None:
     """
     if not (recovered := since_last_failure(visits)):
         return None
-    back_s = min(one.ended_s for one in recovered)
-    failed_s = min((one.began_s for one in visits if one.failure), default=back_s)
-    successes = sorted(one.ended_s for one in visits if not one.failure)
-    marks = [min(one.began_s for one in visits), *successes]
+    back_s = min(visit.ended_s for visit in recovered)
+    failed_s = min((visit.began_s for visit in visits if visit.failure), default=back_s)
+    successes = sorted(visit.ended_s for visit in visits if not visit.failure)
+    marks = [min(visit.began_s for visit in visits), *successes]
     return max(back_s - failed_s, *(later - earlier for earlier, later in pairwise(marks)))

@@ -85,7 +85,7 @@ class Life:
         [app], bench = self._apps, self._bench
         folder = bench.site.home / app.name
         (folder / ADDED_FILE).write_text(app.text_of(ADDED_FILE) + BUILT)
-        [primary] = {one["node"] for one in bench.rows("volume", "ls")}
+        [primary] = {row["node"] for row in bench.rows("volume", "ls")}
 
         def build(dockerfile: str, node: str) -> dict[App, Outcome]:
             (folder / "Dockerfile").write_text(dockerfile)
@@ -105,8 +105,10 @@ class Life:
             happen = partial(build, dockerfile, node)
             self._observer.watch(Event(title=title, happen=happen, is_planned=True))
         measures = self._observer.measures()
-        has_moved = {one["node"] for one in bench.rows("volume", "ls")} != {primary}
-        if has_moved or any(one.reported and one.reported.loss_s is not None for one in measures):
+        has_moved = {row["node"] for row in bench.rows("volume", "ls")} != {primary}
+        if has_moved or any(
+            measure.reported and measure.reported.loss_s is not None for measure in measures
+        ):
             raise CannotRun(f"a standby has taken over from {primary}")
         return measures
 
@@ -132,7 +134,10 @@ class Life:
         def settle() -> dict[App, Outcome]:
             notes = self._await_standbys()
             outcomes = {app: starts[app][0] for app in observer.living}
-            return {app: evolve(one, notes=(*one.notes, *notes)) for app, one in outcomes.items()}
+            return {
+                app: evolve(outcome, notes=(*outcome.notes, *notes))
+                for app, outcome in outcomes.items()
+            }
 
         def amend(app: App, measure: Measure) -> Measure:
             return evolve(
@@ -160,7 +165,7 @@ class Life:
 
         def release(app: App) -> Outcome:
             outcome = Outcome.of(bench.try_("up", "-d", app=app))
-            in_use = {one["image"] for one in bench.rows("service", "ls", is_logged=False)}
+            in_use = {row["image"] for row in bench.rows("service", "ls", is_logged=False)}
             is_live, is_bad = image_of(app) in in_use, image_of(app) == app.bad_image
             if is_live and not is_bad:
                 self._images[app] = image_of(app)
@@ -199,7 +204,7 @@ class Life:
 
         def await_state(state: str) -> tuple[str, ...]:
             def has_state(nodes: Sequence[claims.Row]) -> bool:
-                return any((one["name"], one["state"]) == (host, state) for one in nodes)
+                return any((node["name"], node["state"]) == (host, state) for node in nodes)
 
             is_in_time = bench.await_rows(("node", "ls"), has_state)
             return () if is_in_time else (f"`node ls` did not call {host} {state}",)
@@ -227,7 +232,7 @@ class Life:
         hosts = self._bench.rows("entry", "ls")["floating"][0]["holders"]
         while unmoved:
             rows = self._bench.rows("volume", "ls")
-            places = {(one["node"], one["name"].split("_")[0]) for one in rows}
+            places = {(row["node"], row["name"].split("_")[0]) for row in rows}
             apps_on = Counter(node for node, name in places if name in unmoved)
             host = hosts.pop() if hosts else max(RELEASES, key=lambda name: apps_on[name])
             self._drain(host)
@@ -255,7 +260,7 @@ class Life:
 
         def all_survive(status: claims.Row) -> bool:
             promises = (claims.verdict(status, app.name) for app in self._observer.living)
-            return all(one.outage_s is not None for one in promises)
+            return all(promise.outage_s is not None for promise in promises)
 
         is_in_time = self._bench.await_rows(("status",), all_survive)
         return () if is_in_time else ("an app was not protected in time",)

@@ -81,44 +81,52 @@ class Measure:
 
 def breaches(measures: Sequence[Measure]) -> list[str]:
     """Return a sentence for each way in which an app did not come through as promised."""
-    starts_s = {one.app: one.back_s or 0 for one in measures if one.step == OWN_START}
+    starts_s = {
+        measure.app: measure.back_s or 0 for measure in measures if measure.step == OWN_START
+    }
     found: list[str] = []
-    for one in measures:
-        if one.is_judged or one.is_planned:
-            own = _of_time(one, starts_s[one.app]) if one.is_judged else _of_requests(one)
-            found += (f"{one.step}: {one.app} {said}" for said in (*own, *_of_data(one)))
+    for measure in measures:
+        if measure.is_judged or measure.is_planned:
+            own = (
+                _of_time(measure, starts_s[measure.app])
+                if measure.is_judged
+                else _of_requests(measure)
+            )
+            found += (
+                f"{measure.step}: {measure.app} {said}" for said in (*own, *_of_data(measure))
+            )
     return found
 
 
-def _of_requests(one: Measure) -> Iterator[str]:
-    if one.back_s is None:
+def _of_requests(measure: Measure) -> Iterator[str]:
+    if measure.back_s is None:
         yield "did not return by itself"
-    if one.failed:
-        yield f"failed requests: {sum(one.failed.values())}"
-    if one.reported and one.reported.exit_code:
-        yield f"got exit code {one.reported.exit_code} from the command"
+    if measure.failed:
+        yield f"failed requests: {sum(measure.failed.values())}"
+    if measure.reported and measure.reported.exit_code:
+        yield f"got exit code {measure.reported.exit_code} from the command"
 
 
-def _of_time(one: Measure, start_s: float) -> Iterator[str]:
-    outage_s = one.promised.outage_s if one.promised else math.inf
+def _of_time(measure: Measure, start_s: float) -> Iterator[str]:
+    outage_s = measure.promised.outage_s if measure.promised else math.inf
     if outage_s is None:
         yield "had no verdict that it survives"
-    if one.back_s is None:
+    if measure.back_s is None:
         yield "did not return by itself"
-    elif outage_s is not None and one.back_s > SHARED_CORES * (outage_s + start_s):
+    elif outage_s is not None and measure.back_s > SHARED_CORES * (outage_s + start_s):
         allowed = f"the verdict says {outage_s:.0f} s, and its own start takes {start_s:.1f} s"
-        yield f"worked again after {one.back_s:.1f} s; {allowed}"
+        yield f"worked again after {measure.back_s:.1f} s; {allowed}"
 
 
-def _of_data(one: Measure) -> Iterator[str]:
-    if one.writes is None:
+def _of_data(measure: Measure) -> Iterator[str]:
+    if measure.writes is None:
         yield "could not be read"
         return
-    if one.writes.without_file:
-        yield f"lists uploads without their file: {one.writes.without_file}"
-    loss_s = (one.promised and one.promised.loss_s) or 0
-    if one.writes.lost and (one.writes.lost_s > loss_s or not loss_s):
-        yield f"lost the writes of {one.writes.lost_s:.1f} s; {loss_s:.0f} s were allowed"
+    if measure.writes.without_file:
+        yield f"lists uploads without their file: {measure.writes.without_file}"
+    loss_s = (measure.promised and measure.promised.loss_s) or 0
+    if measure.writes.lost and (measure.writes.lost_s > loss_s or not loss_s):
+        yield f"lost the writes of {measure.writes.lost_s:.1f} s; {loss_s:.0f} s were allowed"
 
 
 HEADINGS = (
@@ -131,29 +139,29 @@ def table(measures: Sequence[Measure]) -> str:
     """Return the table, with a line for each measure, and the numbered notes below it."""
     rows: list[Sequence[str]] = [HEADINGS]
     notes: list[str] = []
-    for before, one in zip((None, *measures), measures, strict=False):
-        is_first = before is None or before.step != one.step
-        causes = ", ".join(f"{count} x {cause}" for cause, count in (one.failed or {}).items())
-        if said := "; ".join((*one.notes, *([f"failed: {causes}"] if causes else []))):
+    for before, measure in zip((None, *measures), measures, strict=False):
+        is_first = before is None or before.step != measure.step
+        causes = ", ".join(f"{count} x {cause}" for cause, count in (measure.failed or {}).items())
+        if said := "; ".join((*measure.notes, *([f"failed: {causes}"] if causes else []))):
             notes.append(f"[{len(notes) + 1}] {said}")
-        memory = " ".join(f"{host} {size >> 20}" for host, size in one.memory_bytes.items())
-        step, memory = (one.step, memory) if is_first else ("", "")
-        rows.append((step, *_cells(one), memory, f"[{len(notes)}]" if said else ""))
+        memory = " ".join(f"{host} {size >> 20}" for host, size in measure.memory_bytes.items())
+        step, memory = (measure.step, memory) if is_first else ("", "")
+        rows.append((step, *_cells(measure), memory, f"[{len(notes)}]" if said else ""))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
     return "\n".join([*lines, *([""] if notes else []), *notes])
 
 
-def _cells(one: Measure) -> tuple[str, ...]:
+def _cells(measure: Measure) -> tuple[str, ...]:
     return (
-        one.app,
-        _count(one.lines_added),
-        ",".join(one.hit) or "-",
-        "DOWN" if one.back_s is None else _seconds(one.back_s),
-        *_writes(one.writes),
-        _count(None if one.failed is None else sum(one.failed.values())),
-        _promise(one.promised) if one.promised else "-",
-        _report(one.reported) if one.reported else "-",
+        measure.app,
+        _count(measure.lines_added),
+        ",".join(measure.hit) or "-",
+        "DOWN" if measure.back_s is None else _seconds(measure.back_s),
+        *_writes(measure.writes),
+        _count(None if measure.failed is None else sum(measure.failed.values())),
+        _promise(measure.promised) if measure.promised else "-",
+        _report(measure.reported) if measure.reported else "-",
     )
 
 

@@ -124,10 +124,10 @@ class Observer:
             time.sleep(1)
         senders = {app.name for app in self._apps if app.client.sends_mail}
         return [
-            evolve(one, writes=evolve(one.writes, mails_lost=len(mails.keys() - arrived)))
-            if one.writes and one.app in senders
-            else one
-            for one, mails in self._measures
+            evolve(measure, writes=evolve(measure.writes, mails_lost=len(mails.keys() - arrived)))
+            if measure.writes and measure.app in senders
+            else measure
+            for measure, mails in self._measures
         ]
 
     # --- the outage -------------------------------------------------------------------------------
@@ -136,12 +136,12 @@ class Observer:
         """Return the app's outage and its failed requests. Its visits end once it works."""
         visitors = self.visitors[app]
         works = holds_within(self._bench.patience_s, lambda: visitors.finish_if_working(ended_s))
-        later = (one for one in list(visitors.visits) if one.ended_s >= began_s)
-        visits = [evolve(one, began_s=max(one.began_s, began_s)) for one in later]
-        for one in visits:
-            if one.failure:
-                times = f"{one.began_s - began_s:.1f} s to {one.ended_s - began_s:.1f} s"
-                self._bench.log(f"{app.name}: {one.name} failed with {one.failure}, {times}")
+        later = (visit for visit in list(visitors.visits) if visit.ended_s >= began_s)
+        visits = [evolve(visit, began_s=max(visit.began_s, began_s)) for visit in later]
+        for visit in visits:
+            if visit.failure:
+                times = f"{visit.began_s - began_s:.1f} s to {visit.ended_s - began_s:.1f} s"
+                self._bench.log(f"{app.name}: {visit.name} failed with {visit.failure}, {times}")
         back_s = outage_s(visits) if works else None
         return Measure(step=event.title, app=app.name, back_s=back_s, failed=failures(visits))
 
@@ -167,7 +167,7 @@ class Observer:
         if is_suspect:
             bench.try_("rollback", app=app)
             yield "`rollback`"
-        if off := [one.name for one in servers if not one.is_on]:
+        if off := [server.name for server in servers if not server.is_on]:
             bench.site.boot(*off)
             yield f"{', '.join(off)} was switched on"
         bench.try_("up", "-d", "--force-recreate", app=app)
@@ -177,7 +177,7 @@ class Observer:
 
     def _services_on(self, host: str) -> dict[App, tuple[str, ...]]:
         tasks = self._bench.rows("node", "ps", host, is_logged=False) if host else []
-        names = {one["service"] for one in tasks if one["state"] == "running"}
+        names = {task["service"] for task in tasks if task["state"] == "running"}
         split = sorted(name.partition("_") for name in names)
         return {app: tuple(x for stack, _, x in split if stack == app.name) for app in self._apps}
 
@@ -209,7 +209,7 @@ class Observer:
         if found is None:
             return evolve(measure, notes=(*measure.notes, "its data could not be read"))
         visitors = self.visitors[app]
-        names = {one.name for one in visitors.visits}
+        names = {visit.name for visit in visitors.visits}
         confirmed = sum(item.name in names for item in visitors.ledger.confirmed)
         verdict = visitors.ledger.judge(found, outcome.undone)
         for fate, items in (("lost", verdict.lost), ("no file", verdict.without_file)):

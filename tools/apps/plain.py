@@ -70,7 +70,7 @@ def _first_write_s(bench: Bench, app: App, visitors: Visitors) -> float:
         if not holds_within(bench.patience_s, lambda: visitors.works(since_s=0)):
             bench.log(f"{app.name}: {visitors.visits[-10:]}")
             raise _failure(bench, app)
-        return min(one.ended_s for one in since_last_failure(list(visitors.visits)))
+        return min(visit.ended_s for visit in since_last_failure(list(visitors.visits)))
     finally:
         visitors.finish()
 

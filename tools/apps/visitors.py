@@ -61,13 +61,15 @@ class Visitors:
     def finish(self) -> None:
         """Stop, and wait for the visits under way. Raise what a client has not expected."""
         self.stop()
-        for one in self._running:  # the first one ends first, and until then it adds others
-            one.result()
+        for future in self._running:  # the first one ends first, and until then it adds others
+            future.result()
 
     def works(self, since_s: float) -> bool:
         """Return whether the latest visits since this time have succeeded, and a mail has come."""
-        good = [one for one in since_last_failure(list(self.visits)) if one.began_s >= since_s]
-        has_mail = any(one.name in self._mailbox.names for one in good)
+        good = [
+            visit for visit in since_last_failure(list(self.visits)) if visit.began_s >= since_s
+        ]
+        has_mail = any(visit.name in self._mailbox.names for visit in good)
         return len(good) >= STEADY and (has_mail or not self.client.sends_mail)
 
     def finish_if_working(self, since_s: float) -> bool:

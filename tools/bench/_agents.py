@@ -103,8 +103,8 @@ async def run(plan: Plan, seeds: tuple[Seed, ...], directory: Path) -> None:
         group = await stack.enter_async_context(asyncio.TaskGroup())
         for first in range(0, len(made), STEP):
             some = made[first : first + STEP]
-            for one in some:
-                group.create_task(one.agent.run(), name=f"agent {one.name}")
+            for other in some:
+                group.create_task(other.agent.run(), name=f"agent {other.name}")
             await _all_served(some)
         gc.freeze()
         gc.set_threshold(*GC_THRESHOLD)
@@ -114,8 +114,8 @@ async def run(plan: Plan, seeds: tuple[Seed, ...], directory: Path) -> None:
 
 async def _all_served(some: Sequence[_Made]) -> None:
     """Return once each of these has a session."""
-    for one in some:
-        while one.agent.manager is None:  # noqa: ASYNC110 - an agent tells nobody
+    for made in some:
+        while made.agent.manager is None:  # noqa: ASYNC110 - an agent tells nobody
             await asyncio.sleep(0.02)
 
 

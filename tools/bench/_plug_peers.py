@@ -56,7 +56,7 @@ def _gathered(db: Database, peer: patroni.Patroni) -> str:
 
     def are_whole() -> bool:
         rows = view(db.hosts).volume_sets.values()
-        return all([CopyState.WHOLE] == [one.state for one in row.standbys] for row in rows)
+        return all([CopyState.WHOLE] == [standby.state for standby in row.standbys] for row in rows)
 
     eventually(lambda: peer.primary() is not None)
     host = str(peer.primary())
@@ -82,7 +82,7 @@ def _rates(db: Database, peer: patroni.Patroni, delay_ms: int, runs: int) -> Non
             said = _pgbench(db.hosts.rig.address(host), PORTS[name], *options)
             rates[name].append(float(re.findall(r"tps = ([0-9.]+)", said)[0]))
     for name, own in rates.items():
-        ratios = [round(one / plain, 2) for one, plain in zip(own, rates["plain"], strict=True)]
+        ratios = [round(rate / plain, 2) for rate, plain in zip(own, rates["plain"], strict=True)]
         figures = {"tps": round(statistics.median(own)), "ratio": statistics.median(ratios)}
         load = round(os.getloadavg()[0], 1)
         emit("plug", f"pgbench_{name}", delay_ms=delay_ms, **figures, ratios=ratios, load=load)
@@ -105,16 +105,16 @@ def _cuts(db: Database, peer: patroni.Patroni, runs: int) -> None:
                 for name, x in addresses.items()
             }
             time.sleep(random.uniform(5, 15))  # any moment of each one's rounds
-            old = {name: more_writes(one, 1) for name, one in writers.items()}
+            old = {name: more_writes(writer, 1) for name, writer in writers.items()}
             cut_s = db.cut_power(host)
             rig.kill_all(host)
             for name, writer in writers.items():
                 eventually(lambda: writer.confirmed[-1].server != old[name].server)  # noqa: B023
-                new = next(one for one in writer.confirmed if one.server != old[name].server)
+                new = next(write for write in writer.confirmed if write.server != old[name].server)
                 pauses[name].append(round(new.confirmed_s - cut_s, 1))
         for name, writer in writers.items():
             rows = str(postgres.query(rig.address(candidate), "table writes", PORTS[name])).split()
-            lost[name].append(len({one.number for one in writer.confirmed} - {*map(int, rows)}))
+            lost[name].append(len({write.number for write in writer.confirmed} - {*map(int, rows)}))
         say(f"next write: {dict(pauses)}, rows lost: {dict(lost)}")
         db.power_on()
         peer.start([host])

@@ -76,7 +76,9 @@ async def leader_of(lab: Lab) -> str:
     """Return the name of the leader."""
     async with lab.client() as client:
         answers = await client.statuses()
-    return next(one.status.leader for one in answers if one.status and one.status.leader)
+    return next(
+        answer.status.leader for answer in answers if answer.status and answer.status.leader
+    )
 
 
 def pid_behind(socket: Path) -> int:
@@ -104,8 +106,8 @@ async def fill(client: Client, watcher: Watcher, wanted: argparse.Namespace) -> 
     specs = [spec(name_of(number), replicas) for number in range(services)]
     for first in range(0, services, AT_ONCE):
         async with asyncio.TaskGroup() as group:
-            for one in specs[first : first + AT_ONCE]:
-                group.create_task(client.propose(PutService(spec=one)), name=one.name)
+            for service in specs[first : first + AT_ONCE]:
+                group.create_task(client.propose(PutService(spec=service)), name=service.name)
     say(f"{services} services exist after {time.perf_counter() - began:.0f} s")
     ran = await watcher.seen(all_run, 1.0)
     say(f"{len(watcher.view.tasks)} tasks run after {ran - began:.0f} s")

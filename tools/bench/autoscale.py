@@ -117,28 +117,30 @@ async def load(port: int, high_s: float) -> list[Result]:
 
 def slow_percent(results: list[Result]) -> float:
     """Return the share of slow requests."""
-    return round(100 * statistics.fmean(one.is_slow for one in results), 1)
+    return round(100 * statistics.fmean(result.is_slow for result in results), 1)
 
 
 def figures(results: list[Result], high_s: float) -> dict[str, object]:
     """Return the figures of one case. All instants count from the jump."""
-    before = [one for one in results if one.sent_s < 0]
-    after = [one for one in results if one.sent_s >= 0]
-    old = {one.slot for one in before} | {""}
+    before = [result for result in results if result.sent_s < 0]
+    after = [result for result in results if result.sent_s >= 0]
+    old = {result.slot for result in before} | {""}
     first_answers: dict[str, float] = {}
-    for one in after:
-        if one.slot not in old:
-            first_answers.setdefault(one.slot, round(one.sent_s + one.took_s, 1))
-    end = [one for one in after if one.sent_s >= high_s * 0.75]
+    for result in after:
+        if result.slot not in old:
+            first_answers.setdefault(result.slot, round(result.sent_s + result.took_s, 1))
+    end = [result for result in after if result.sent_s >= high_s * 0.75]
     return {
         "replicas_before": len(old) - 1,
-        "replicas_after": len({one.slot for one in end} - {""}),
+        "replicas_after": len({result.slot for result in end} - {""}),
         "new_replicas_serve_s": sorted(first_answers.values()),
-        "last_slow_s": max((round(one.sent_s, 1) for one in after if one.is_slow), default=None),
+        "last_slow_s": max(
+            (round(result.sent_s, 1) for result in after if result.is_slow), default=None
+        ),
         "slow_before_percent": slow_percent(before),
         "slow_after_percent": slow_percent(after),
         "slow_last_quarter_percent": slow_percent(end),
-        "failed": sum(not one.slot for one in results),
+        "failed": sum(not result.slot for result in results),
         "requests": len(results),
     }
 

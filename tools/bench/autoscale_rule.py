@@ -77,7 +77,9 @@ def compared(
 
 def means(scores: Sequence[Score]) -> tuple[float, float]:
     """Return the mean under-provisioned minutes and the mean replica-hours."""
-    return fmean(one.short_s / 60 for one in scores), fmean(one.replica_hours for one in scores)
+    return fmean(score.short_s / 60 for score in scores), fmean(
+        score.replica_hours for score in scores
+    )
 
 
 def better_in(ours: Sequence[Score], theirs: Sequence[Score]) -> str:
@@ -108,14 +110,16 @@ def main() -> None:
     for name, pairs in compared(played, plant, given.hpa_period, given.hpa_window).items():
         ours, theirs = zip(*pairs, strict=True)
         own = (trace for trace in played if trace.name == name)
-        quick = [play(one, plant, KubernetesRule(plant, LOOK_S, given.hpa_window)) for one in own]
+        quick = [
+            play(trace, plant, KubernetesRule(plant, LOOK_S, given.hpa_window)) for trace in own
+        ]
         sides = (ours, theirs, quick)
         cells = (
             " / ".join(f"{means(side)[0]:.2f}" for side in sides),
             " / ".join(f"{means(side)[1]:.1f}" for side in sides),
-            " / ".join(f"{fmean(len(one.steps) for one in side):.0f}" for side in sides),
+            " / ".join(f"{fmean(len(score.steps) for score in side):.0f}" for side in sides),
             f"{better_in(ours, theirs)} / {better_in(ours, quick)}",
-            str(max(one.most_turns(plant.setting.scale_down_after_s) for one in ours)),
+            str(max(network.most_turns(plant.setting.scale_down_after_s) for network in ours)),
         )
         print(f"| {name} | {' | '.join(cells)} |")
 

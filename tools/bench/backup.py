@@ -50,7 +50,7 @@ def write(folder: Path, writes: list[Write]) -> None:
 
 def stored_mb(repository: Path) -> float:
     """Return the size of the repository's files."""
-    return sum(one.stat().st_size for one in repository.rglob("*") if one.is_file()) / MB
+    return sum(path.stat().st_size for path in repository.rglob("*") if path.is_file()) / MB
 
 
 def measure(root: Path, half_mb: int) -> None:

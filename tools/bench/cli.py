@@ -63,9 +63,11 @@ def timed_ms(program: Program) -> tuple[float, float]:
 def compare(case: str, programs: Mapping[str, Program], runs: int) -> None:
     """Run the programs in turns, and print the figures of each."""
     programs = {**programs, "imports": (IMPORTS, ROOT)}
-    rounds = [{name: timed_ms(one) for name, one in programs.items()} for _ in range(1 + runs)][1:]
-    wall = {name: median(one[name][0] for one in rounds) for name in programs}
-    cpu = {name: median(one[name][1] for one in rounds) for name in programs}
+    rounds = [
+        {name: timed_ms(program) for name, program in programs.items()} for _ in range(1 + runs)
+    ][1:]
+    wall = {name: median(times[name][0] for times in rounds) for name in programs}
+    cpu = {name: median(times[name][1] for times in rounds) for name in programs}
     for name in programs:
         emit(
             "cli",
@@ -128,7 +130,10 @@ def main() -> None:
     docker_engine.require()
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     with cluster() as lab:
-        trees = {one: unpacked(one, lab.directory / "trees" / one) for one in wanted.against}
+        trees = {
+            revision: unpacked(revision, lab.directory / "trees" / revision)
+            for revision in wanted.against
+        }
         measure(lab, {"meshswarm": ROOT, **trees}, wanted.runs)
 
 

@@ -45,7 +45,7 @@ def measure(case: str, runs: int, encrypted: Runner, plain: Runner) -> None:
             found.append(figures["ops_s"])
         say(f"{case} {number + 1}/{runs}: {rates[0][-1]:.0f} and {rates[1][-1]:.0f} a second")
     with_, without = map(statistics.median, rates)
-    ratio = statistics.median(one / other for one, other in zip(*rates, strict=True))
+    ratio = statistics.median(rate / other for rate, other in zip(*rates, strict=True))
     emit(
         "encryption",
         case,

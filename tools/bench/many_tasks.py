@@ -199,7 +199,10 @@ class Bench:
         nodes = (await self._client.read(Table.NODES)).nodes.values()
         down = NodeState.DOWN.value
         return {
-            (node.name, one.at_ms) for node in nodes for one in node.events if one.event == down
+            (node.name, event.at_ms)
+            for node in nodes
+            for event in node.events
+            if event.event == down
         }
 
     async def _newest_term(self) -> int:

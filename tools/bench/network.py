@@ -121,8 +121,8 @@ def rollout(shop: Shop) -> None:
     with load(quick) as new, load(slow, per_s=4) as held:
         for version in "234":
             shop.run("service", "update", "shop_web", "--env-add", f"VERSION={version}")
-    for case, one in (("rollout_new", new), ("rollout_held", held)):
-        emit("network", case, answered=len(one.answers), lost=len(one.failures))
+    for case, traffic in (("rollout_new", new), ("rollout_held", held)):
+        emit("network", case, answered=len(traffic.answers), lost=len(traffic.failures))
 
 
 def main() -> None:

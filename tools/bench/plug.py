@@ -112,7 +112,9 @@ def _cut(db: Database, *, leads: bool) -> tuple[float, float, float]:
     rows, switch = db.rows(), db.row().last_switch
     assert switch is not None
     assert switch.lost_ms is not None
-    kept = [one for one in writer.confirmed if one.server == old.server and one.number in rows]
+    kept = [
+        write for write in writer.confirmed if write.server == old.server and write.number in rows
+    ]
     lost_s = max(0, cut_s - kept[-1].confirmed_s)
     return round(new.confirmed_s - cut_s, 2), round(lost_s, 2), switch.lost_ms / 1_000
 
@@ -143,7 +145,7 @@ def _pause_s(db: Database) -> float:
         db.copied(old)
         db.cli.run("volume", "move", VOLUME, "--to", standby, timeout_s=300)
         new = next_server(writer, old)
-    if not {one.number for one in writer.confirmed} <= db.rows():
+    if not {write.number for write in writer.confirmed} <= db.rows():
         raise RuntimeError("a planned move has lost writes")
     return new.confirmed_s - writer.confirmed[writer.confirmed.index(new) - 1].confirmed_s
 
@@ -197,7 +199,7 @@ def _compare(db: Database, pool: str, options: str, runs: int) -> None:
         said = _pgbench(address, port, f"--client={PGBENCH_CLIENTS}", f"--time={PGBENCH_S}")
         rates[port].append(float(re.findall(r"tps = ([0-9.]+)", said)[0]))
     plain, standby = rates.values()
-    ratios = [round(one / other, 2) for one, other in zip(standby, plain, strict=True)]
+    ratios = [round(rate / other, 2) for rate, other in zip(standby, plain, strict=True)]
     report(
         "pgbench",
         pool=pool,
@@ -222,7 +224,9 @@ def _run(*command: str) -> str:
 def idle(runs: int) -> None:
     """Measure idle tasks with plain volumes, and then with a standby for each volume."""
     with database_hosts() as db:
-        plain, standby = (_idle_percent(db, runs, standby=one) for one in (False, True))
+        plain, standby = (
+            _idle_percent(db, runs, standby=has_standby) for has_standby in (False, True)
+        )
     more = {host: round(standby[host] - plain[host], 1) for host in NAMES}
     report("idle", volumes=IDLE_VOLUMES, plain=plain, standby=standby, more_cpu_percent=more)
 
@@ -231,8 +235,10 @@ def _idle_percent(db: Database, runs: int, *, standby: bool) -> dict[str, float]
     """Return the share of a core that each host uses. The kernel's own threads are left out."""
 
     def is_settled() -> bool:
-        copies = [one for row in view(db.hosts).volume_sets.values() for one in row.standbys]
-        whole = sum(one.state is CopyState.WHOLE for one in copies)
+        copies = [
+            standby for row in view(db.hosts).volume_sets.values() for standby in row.standbys
+        ]
+        whole = sum(copy.state is CopyState.WHOLE for copy in copies)
         return whole == IDLE_VOLUMES * standby and len(db.cli.tasks("t_idle")) == IDLE_VOLUMES
 
     text = IDLE.format(image=IMAGE, count=IDLE_VOLUMES, standby=str(standby).lower())
@@ -262,7 +268,7 @@ def _cpu_s(db: Database, host: str) -> float:
 
 def main() -> None:
     """Run the cases, and print their figures."""
-    cases = {one.__name__: one for one in (power_cut, move, pgbench, idle, peers)}
+    cases = {part.__name__: part for part in (power_cut, move, pgbench, idle, peers)}
     parser = argparse.ArgumentParser(
         prog="bench plug", description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )

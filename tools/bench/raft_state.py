@@ -243,7 +243,11 @@ def restart(lab: Lab, case: str, **figures: object) -> None:
         cpu.append(cpu_s(pids(lab)[name]))
         starting.wait(STEP_S)
         say(f"{case}: {times[-1]:.2f} s")
-    status = next(one for one in asyncio.run(statuses(lab)) if one.name == name)
+    status = next(
+        manager_status
+        for manager_status in asyncio.run(statuses(lab))
+        if manager_status.name == name
+    )
     emit(
         "raft",
         "restart",

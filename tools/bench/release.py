@@ -170,9 +170,9 @@ class Side:
         for engine in self.hosts.engines.values():
             with engine.api() as api:
                 events += api.events(since, until, filters, decode=True)
-        for one in sorted(events, key=itemgetter("timeNano")):
-            name = one["Actor"]["Attributes"]["name"]
-            say(f"{one['timeNano'] / 1e9 - began_at:6.2f} s  {name}  {one['Action']}")
+        for event in sorted(events, key=itemgetter("timeNano")):
+            name = event["Actor"]["Attributes"]["name"]
+            say(f"{event['timeNano'] / 1e9 - began_at:6.2f} s  {name}  {event['Action']}")
 
     def _write_next(self, order: str | None) -> None:
         self._version += 1
@@ -200,12 +200,14 @@ class Side:
         for engine in self.hosts.engines.values():
             with engine.api() as api:
                 listed = api.containers(quiet=True, filters={"label": f"{LABEL}={self.name}"})
-            found |= {one["Id"]: engine for one in listed}
+            found |= {container["Id"]: engine for container in listed}
         return found
 
     def _check(self) -> None:
         """Raise unless all replicas run, and each answers with the present version."""
-        answers = [version_of(engine, one) for one, engine in self._containers().items()]
+        answers = [
+            version_of(engine, container) for container, engine in self._containers().items()
+        ]
         if answers != [str(self._version)] * len(SERVICES) * REPLICAS:
             raise RuntimeError(f"{self.name} should serve version {self._version}, not {answers}")
 

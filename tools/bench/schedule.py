@@ -284,21 +284,21 @@ def service(name: str, *, replicas: int, **fields: Any) -> Service:
 def cluster(members: list[Node], services: list[Service], *, waiting: bool) -> View:
     """A view of these rows; `waiting`: each replica has a task that wants a node."""
     revisions = [
-        Revision(service_id=one.id, number=1, task=one.spec.task, created_at_ms=NOW_MS)
-        for one in services
+        Revision(service_id=service.id, number=1, task=service.spec.task, created_at_ms=NOW_MS)
+        for service in services
     ]
     tasks = [
         Task(
-            id=TaskId(f"{one.id}-{slot}"),
-            service_id=one.id,
-            service_name=one.spec.name,
+            id=TaskId(f"{service.id}-{slot}"),
+            service_id=service.id,
+            service_name=service.spec.name,
             slot=slot,
             revision=1,
             status=TaskStatus(state=TaskState.PENDING, since_ms=NOW_MS),
             created_at_ms=NOW_MS,
         )
-        for one in services
-        for slot in range(1, one.spec.replicas + 1)
+        for service in services
+        for slot in range(1, service.spec.replicas + 1)
     ]
     base = View(index=Index(1), term=Term(1), clock_ms=NOW_MS)
     return build_view(

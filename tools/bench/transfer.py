@@ -98,7 +98,7 @@ async def loop_lag_ms(hosts: Fleet) -> float:
     """Return the longest delay of a manager's event loop."""
     async with connect(hosts.context) as client:
         answers = await client.statuses()
-    return max(one.status.metrics.loop_lag_max_ms for one in answers if one.status)
+    return max(answer.status.metrics.loop_lag_max_ms for answer in answers if answer.status)
 
 
 def main() -> None:
@@ -122,7 +122,7 @@ def main() -> None:
             "calm",
             elections=after.term - before.term,
             suspected=sum(
-                after.nodes[key].since_ms != one.since_ms for key, one in before.nodes.items()
+                after.nodes[key].since_ms != node.since_ms for key, node in before.nodes.items()
             ),
             loop_lag_max_before_ms=round(lag_before_ms),
             loop_lag_max_ms=round(asyncio.run(loop_lag_ms(hosts))),

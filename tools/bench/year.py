@@ -74,7 +74,7 @@ async def add_rows(config: Path, lived: View) -> None:
         me, journal = manager.identity, manager.restored.journal
         term = manager.restored.recovered.hard_state.term
         rows = [row for (table, _), row in rows_in(lived) if table not in (*LEFT_OUT, Table.NODES)]
-        workers = [evolve(one, role=NodeRole.WORKER) for one in lived.nodes.values()]
+        workers = [evolve(node, role=NodeRole.WORKER) for node in lived.nodes.values()]
         base = View(index=Index(lived.index + 1_000), term=term, clock_ms=lived.clock_ms)
         view = build_view(base, rows=rows, nodes=workers, clients=lived.clients.values())
         meta = SnapshotMeta(view.index, term, ConfState((me.node_id,)))
@@ -117,7 +117,7 @@ def main() -> None:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     say(f"making the state of {wanted.days} days")
     states = [state_after(days, None if wanted.keep_all else Keep()) for days in (1, wanted.days)]
-    young, old = (len(encode_view(one)) for one in states)
+    young, old = (len(encode_view(view)) for view in states)
     emit("year", "state", days=wanted.days, first_day_bytes=young, old_bytes=old)
     with ExitStack() as clusters:
         labs = [clusters.enter_context(cluster("--nodes", "1")) for _ in states]

@@ -173,7 +173,7 @@ class Arena:
         for manager in managers:
             manager.is_held = True
             manager.stop()
-        await self.until(lambda: all(one.is_stopped for one in managers), "managers stop")
+        await self.until(lambda: all(manager.is_stopped for manager in managers), "managers stop")
 
     async def same_states(self) -> View:
         """Wait until all managers show equal bytes at an equal index; what they show."""

@@ -103,12 +103,15 @@ async def _opened(manager: Manager) -> Held:
 def _different_logs(held: Sequence[Held]) -> Iterator[str]:
     """Committed entries that are not the same on two disks (Raft section 5.3)."""
     first: dict[Index, tuple[object, str]] = {}
-    for one in held:
-        for entry in one.recovered.entries:
-            if entry.index <= one.commit:
-                known, other = first.setdefault(entry.index, (entry, one.manager))
+    for other_held in held:
+        for entry in other_held.recovered.entries:
+            if entry.index <= other_held.commit:
+                known, other = first.setdefault(entry.index, (entry, other_held.manager))
                 if known != entry:
-                    yield f"LOGS DIFFER: {one.manager} has {entry!r:.300}, {other} {known!r:.300}"
+                    yield (
+                        f"LOGS DIFFER: {other_held.manager} has {entry!r:.300}, "
+                        f"{other} {known!r:.300}"
+                    )
                     return
 
 
@@ -117,12 +120,12 @@ def _different_states(held: Sequence[Held]) -> Iterator[str]:
 
     A disk may lag, if its manager stopped first: one that does not hold that entry is left out.
     """
-    newest = max(held, key=lambda one: one.commit)
+    newest = max(held, key=lambda other: other.commit)
     index = newest.commit
     states = {
-        one.manager: one.state_at(index)
-        for one in held
-        if one.term_at(index) == newest.term_at(index)
+        other.manager: other.state_at(index)
+        for other in held
+        if other.term_at(index) == newest.term_at(index)
     }
     if len(set(states.values())) > 1:
         sizes = {name: len(state) for name, state in states.items()}

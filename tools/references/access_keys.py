@@ -9,7 +9,7 @@ CLIENT = {
     "public_key": "Its public key",
     "hides_others": "Whether it reads only its own stacks",
     "powers": "The powers over hosts that `--allow` has granted a client with `stacks`",
-    "role": ", ".join(f"`{one.value}`" for one in AccessRole),
+    "role": ", ".join(f"`{role.value}`" for role in AccessRole),
     "stacks": "The only stacks that it may read and change; empty for all",
 }
 
@@ -18,7 +18,7 @@ CREDENTIAL = {
     "client": "The client that it logs in",
     "expires_at": "When it ends; `null` if it does not",
     "expires_in": "The time until then, in words",
-    "kind": ", ".join(f"`{one.value}`" for one in CredentialKind),
+    "kind": ", ".join(f"`{kind.value}`" for kind in CredentialKind),
 }
 
 TOKEN = {
@@ -26,6 +26,6 @@ TOKEN = {
     "created_at_ms": "When it was created, in milliseconds",
     "expires_at_ms": "When it ends, in milliseconds",
     "expires_in": "The time until then, in words",
-    "role": ", ".join(f"`{one.value}`" for one in NodeRole),
+    "role": ", ".join(f"`{role.value}`" for role in NodeRole),
     "uses_left": "How many more hosts may join with it; `null` without a limit",
 }

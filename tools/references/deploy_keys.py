@@ -6,7 +6,7 @@ from meshswarm.actions.stacks.spec_changes import SpecChange
 from meshswarm.cli.stacks import ending
 from tools.references.source import fields_of, keys_of
 
-_OUTCOMES = ", ".join(f"`{one.value}`" for one in DeployOutcome)
+_OUTCOMES = ", ".join(f"`{outcome.value}`" for outcome in DeployOutcome)
 _CHANGE = ", ".join(f"`{key}`" for key in fields_of(SpecChange))
 
 SECTIONS = (

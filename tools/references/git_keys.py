@@ -18,7 +18,7 @@ _STACK = {
     "author": "The author that this commit names",
     "subject": "First line of the commit's message",
     "state": "The outcome in words; after a good commit `synced`, `drifted` or `held`",
-    "outcome": ", ".join(f"`{one.value}`" for one in SyncOutcome),
+    "outcome": ", ".join(f"`{outcome.value}`" for outcome in SyncOutcome),
     "since": "When the commit got this outcome",
     "step": "What the leader does for a pending commit, such as a build",
     "reasons": "Why the commit has not succeeded, as lines",

@@ -15,6 +15,6 @@ ENDPOINT = {
     "name": "`SERVICE.SLOT`; `SERVICE.NODE` for a global service",
     "task_id": "Id of the task",
     "addresses": "Its address in each network that spans hosts",
-    "standing": f"How fit it is: {', '.join(f'`{one.value}`' for one in Standing)}",
+    "standing": f"How fit it is: {', '.join(f'`{standing.value}`' for standing in Standing)}",
     "gets_traffic": "Whether it gets new connections",
 }

@@ -19,7 +19,7 @@ def text() -> str:
         fields = {"help": summary, "hidden": command.hidden}
         fields["context_settings"] = command.context_settings
         head = json.dumps({key: value for key, value in fields.items() if value} | {"params": []})
-        params = ",".join(f"\n  {json.dumps(_described(one))}" for one in command.params)
+        params = ",".join(f"\n  {json.dumps(_described(param))}" for param in command.params)
         entries.append(f"{json.dumps(path)}: {head.removesuffix(']}')}{params}]}}")
     return "{\n" + ",\n".join(entries) + "\n}\n"
 
@@ -51,4 +51,6 @@ def _values(parameter: Any) -> str | list[str]:
     """Return the name of the function in `cli.terminal.complete`, or the parameter's choices."""
     if (wrapper := parameter._custom_shell_complete) is not None:
         return str(inspect.getclosurevars(wrapper).nonlocals["autocompletion"].__name__)
-    return [str(getattr(one, "value", one)) for one in parameter.type_descriptor.choices or ()]
+    return [
+        str(getattr(choice, "value", choice)) for choice in parameter.type_descriptor.choices or ()
+    ]

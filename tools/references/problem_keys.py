@@ -17,7 +17,7 @@ SECTIONS = (
         {
             "code": "Its [code](problems.md)",
             "subject": "Name of the node, service, job, volume, certificate, stack or git source",
-            "severity": ", ".join(f"`{one.value}`" for one in Severity),
+            "severity": ", ".join(f"`{severity.value}`" for severity in Severity),
             "since_ms": "When it began",
             "sentence": "What is wrong, in at most 100 characters unless names are long",
             "cause": _CAUSE,
@@ -33,7 +33,7 @@ SECTIONS = (
         {
             "survives": "Whether the stack would [come back](verdict.md) if any one server lost "
             "its power now",
-            "outcome": ", ".join(f"`{one.value}`" for one in Survival),
+            "outcome": ", ".join(f"`{outcome.value}`" for outcome in Survival),
             "back_s": "The longest outage in seconds; `null` unless the stack comes back",
             "loss_s": "The most seconds of writes that are lost; `null` likewise",
             "cut_loss_s": "The same if the server is cut off from the others, but runs on",
@@ -62,7 +62,7 @@ SECTIONS = (
             "check": "The check as one word, such as `clock`",
             "code": "Its [code](problems.md); `null` if the check has passed",
             "cause": _CAUSE,
-            "level": ", ".join(f"`{one.value}`" for one in Level),
+            "level": ", ".join(f"`{level.value}`" for level in Level),
             "what": "What was found",
             "where": "The node or file on which to look; empty means this host",
             "hint": "The command that helps",

@@ -26,7 +26,7 @@ def markdown() -> str:
         columns = ["Code", "Alert", "Meaning", *([] if severity is Severity.NOTE else ["Remedy"])]
         lines += [f"## {TITLES[severity]}", "", meaning, ""]
         lines += [_row(columns), _row(["---"] * len(columns))]
-        for code in (one for one in Code if one.severity is severity):
+        for code in (code for code in Code if code.severity is severity):
             alert = f"`{code.alert.value}`" if code.alert else "-"
             cells = [f"`{code.label}`", alert, *texts[code.name]]
             if len(cells) != len(columns):
@@ -57,5 +57,5 @@ def _paragraphs(constants: type) -> dict[str, list[str]]:
     for pair in pairwise(tree.body):
         match pair:
             case ast.Assign(targets=[ast.Name(id=name)]), ast.Expr(ast.Constant(str(text))):
-                found[name] = [" ".join(one.split()) for one in text.split("\n\n")]
+                found[name] = [" ".join(part.split()) for part in text.split("\n\n")]
     return found

@@ -56,14 +56,18 @@ class Database:
                 nodes = view(self.hosts).nodes.values()
             except Unavailable:
                 return False
-            ready = (one for one in nodes if one.state is NodeState.READY)
-            return {*NAMES} - self.dark == {one.name for one in ready if not one.is_shutting_down}
+            ready = (node for node in nodes if node.state is NodeState.READY)
+            return {*NAMES} - self.dark == {
+                node.name for node in ready if not node.is_shutting_down
+            }
 
         eventually(holds)
 
     def row(self) -> VolumeGroup:
         """Return the volume group of the database's volume."""
-        return next(one for one in view(self.hosts).volume_sets.values() if VOLUME in one.names)
+        return next(
+            group for group in view(self.hosts).volume_sets.values() if VOLUME in group.names
+        )
 
     def protected(self) -> tuple[str, str, str]:
         """Wait for a whole copy. Return the primary's host, the standby's, and the third."""
@@ -71,7 +75,7 @@ class Database:
         def is_whole() -> bool:
             row = self.row()
             is_settled = row.is_ready and row.takeover is None and not row.dropped
-            return is_settled and [CopyState.WHOLE] == [one.state for one in row.standbys]
+            return is_settled and [CopyState.WHOLE] == [standby.state for standby in row.standbys]
 
         self.all_ready()
         eventually(is_whole)
@@ -85,8 +89,12 @@ class Database:
 
         def has_it() -> bool:
             waited_ms = 1_000 * (time.monotonic() - write.confirmed_s)
-            copies = (one for row in self.cli.rows("volume", "ls") for one in row["standbys"] or ())
-            return any(one["lag_ms"] is not None and one["lag_ms"] < waited_ms for one in copies)
+            copies = (
+                standby
+                for row in self.cli.rows("volume", "ls")
+                for standby in row["standbys"] or ()
+            )
+            return any(copy["lag_ms"] is not None and copy["lag_ms"] < waited_ms for copy in copies)
 
         eventually(has_it)
         return write
@@ -139,7 +147,7 @@ def more_writes(writer: Writer, count: int = 20) -> Write:
 def next_server(writer: Writer, earlier: Write) -> Write:
     """Wait until a server that was started after this write confirms one, and return its first."""
     eventually(lambda: bool(writer.confirmed) and writer.confirmed[-1].server > earlier.server)
-    return next(one for one in writer.confirmed if one.server > earlier.server)
+    return next(write for write in writer.confirmed if write.server > earlier.server)
 
 
 @contextmanager

@@ -59,8 +59,8 @@ def mariadb_image() -> Image:
     home = from_debian("mariadb", MARIADB_PACKAGES)
     libraries = ":".join(map(str, sorted(home.glob("**/lib/*-linux-gnu"))))
     clients = ("mariadb", "mariadb-admin", "mariadb-dump", "my_print_defaults")
-    programs = ["usr/sbin/mariadbd", *(f"usr/bin/{one}" for one in clients)]
-    layer = _base("mysql", MARIADB_START, [home / one for one in programs], libraries)
+    programs = ["usr/sbin/mariadbd", *(f"usr/bin/{client}" for client in clients)]
+    layer = _base("mysql", MARIADB_START, [home / program for program in programs], libraries)
     for name in (*programs, "usr/bin/mariadb-install-db", "usr/share/mysql"):
         layer.copy(home / name, name)
     layer.file("/etc/mysql/my.cnf", MARIADB_SETTINGS)

@@ -38,7 +38,10 @@ def delayed(rig: Rig, host: str, round_trip_s: float) -> Iterator[None]:
     finally:
         process.kill()
         process.communicate()
-        ip(f"link set {port} master bridge", *(f"link del {one}" for one in (inner, outer, bridge)))
+        ip(
+            f"link set {port} master bridge",
+            *(f"link del {link}" for link in (inner, outer, bridge)),
+        )
 
 
 def _opened(tap: str) -> int:

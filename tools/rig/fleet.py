@@ -198,17 +198,17 @@ class Fleet:
     def running(self, service: str) -> list[Running]:
         """The service's running containers on all hosts whose engine answers, by host and slot."""
         found = [
-            one
+            task
             for host, engine in self.engines.items()
             if engine.answers()
-            for one in self._running_on(host, engine, service)
+            for task in self._running_on(host, engine, service)
         ]
-        return sorted(found, key=lambda one: (one.host, one.slot))
+        return sorted(found, key=lambda task: (task.host, task.slot))
 
     def _running_on(self, host: str, engine: Engine, service: str) -> Iterator[Running]:
         with engine.api() as api:
             listed = api.containers(quiet=True, filters={"label": f"{LABEL}service={service}"})
-        for container in engine.inspected(*(one["Id"] for one in listed)):
+        for container in engine.inspected(*(container["Id"] for container in listed)):
             if container["State"]["Running"]:
                 slot = int(container["Config"]["Labels"][f"{LABEL}slot"])
                 yield Running(host, slot, container["Id"], container["State"]["StartedAt"])
@@ -235,7 +235,7 @@ def fleet(
             engine.settings |= daemon or {}
         for host in later:
             made.engines[host].power_on()
-        made.boot(*(one for one in names if one not in later))
+        made.boot(*(name for name in names if name not in later))
         for host in later:
             made.engines[host].await_answer()
         yield made

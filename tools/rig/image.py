@@ -97,7 +97,9 @@ class Layer:
         """Add the shared libraries that these programs load, with this `LD_LIBRARY_PATH`."""
         environment = {**os.environ, "LD_LIBRARY_PATH": search_path} if search_path else None
         linked = subprocess.check_output(["ldd", *programs], text=True, env=environment)
-        for path in sorted({os.path.normpath(one) for one in re.findall(r"(/\S+) \(0x", linked)}):
+        for path in sorted(
+            {os.path.normpath(library) for library in re.findall(r"(/\S+) \(0x", linked)}
+        ):
             self.copy(Path(path))
 
     def copy_busybox(self) -> None:

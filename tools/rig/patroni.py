@@ -21,7 +21,7 @@ _AS_NOBODY = ("setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups")
 
 def installed() -> Path:
     """Return the folder with the programs. The first call downloads them, which no rig can."""
-    names = ("patroni", "etcd-server", "libpq5", *(f"python3-{one}" for one in LIBRARIES))
+    names = ("patroni", "etcd-server", "libpq5", *(f"python3-{library}" for library in LIBRARIES))
     return packages.from_debian("patroni", names)
 
 
@@ -52,7 +52,7 @@ class Patroni:
 
     def _etcd_options(self, host: str) -> list[str]:
         address = self._rig.address
-        peers = ",".join(f"{one}=http://{address(one)}:2380" for one in self._hosts)
+        peers = ",".join(f"{other}=http://{address(other)}:2380" for other in self._hosts)
         return [
             *(f"--name={host}", f"--data-dir={self._folder / host}.etcd"),
             f"--initial-cluster={peers}",
@@ -69,7 +69,7 @@ class Patroni:
             "scope": "bench",
             "name": host,
             "restapi": dict.fromkeys(places, f"{own}:8008"),
-            "etcd3": {"hosts": [f"{self._rig.address(one)}:2379" for one in self._hosts]},
+            "etcd3": {"hosts": [f"{self._rig.address(other)}:2379" for other in self._hosts]},
             "watchdog": {"mode": "off"},
             "bootstrap": {
                 "dcs": {"synchronous_mode": True},

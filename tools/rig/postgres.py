@@ -114,7 +114,7 @@ def layer_of(first_statement: str, major: int) -> Layer:
     """Return the files of the image."""
     home = home_of(major)
     programs, setpriv = [home / name for name in PROGRAMS], Path(shutil.which("setpriv") or "")
-    shared = [one for name in SHARED + SHARED_FOR_ENGLISH for one in home.glob(f"share/{name}")]
+    shared = [path for name in SHARED + SHARED_FOR_ENGLISH for path in home.glob(f"share/{name}")]
     sample = home / "share/postgresql.conf.sample"
     layer = Layer()
     layer.copy_busybox()
@@ -158,7 +158,7 @@ def numbers_in(engine: Engine, folder: Path) -> set[int]:
     read = "rm -f $PGDATA/postmaster.pid; echo 'table writes' | postgres --single postgres"
     run = ("run", "--rm", "--network=none", "--user=postgres", f"--volume={folder}:{DATA}", IMAGE)
     rows = engine.docker(*run, "sh", "-c", read)
-    return {int(one) for one in re.findall(r'number = "(\d+)"', rows)}
+    return {int(number) for number in re.findall(r'number = "(\d+)"', rows)}
 
 
 @frozen

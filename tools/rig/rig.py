@@ -176,7 +176,7 @@ class Rig:
             stderr=log,
             start_new_session=True,
         )
-        running = [(where, one) for where, one in self._spawned if one.poll() is None]
+        running = [(where, process) for where, process in self._spawned if process.poll() is None]
         self._spawned = [*running, (host, process)]
         self._await_arrival(host, process)
         return process
@@ -212,7 +212,7 @@ class Rig:
 
     def erase(self, host: str) -> None:
         """Delete the files, network devices and rules of a host that is off. Its logs stay."""
-        for path in (one for one in self.scratch.glob(f"{host}.*") if one.suffix != ".log"):
+        for path in (path for path in self.scratch.glob(f"{host}.*") if path.suffix != ".log"):
             shutil.rmtree(path) if path.is_dir() else path.unlink()
         for link in json.loads(self.run(host, "ip", "-json", "-details", "link")):
             if link.get("linkinfo", {}).get("info_kind") in ("bridge", "wireguard", "vxlan"):

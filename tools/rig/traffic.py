@@ -23,7 +23,7 @@ MOST_REQUESTS = 30_000
 def host_programs() -> list[str]:
     """Return the mounts with which a container can run this machine's programs."""
     folders = {"/usr", "/lib", "/lib64", sys.base_prefix, str(Path(__file__).parent)}
-    return [f"{one}:{one}:ro" for one in sorted(folders) if Path(one).exists()]
+    return [f"{folder}:{folder}:ro" for folder in sorted(folders) if Path(folder).exists()]
 
 
 def service(*, on: str = "", replicas: int = 1, is_process: bool = False, **more: Any) -> Any:

@@ -211,7 +211,9 @@ class SimEndpoint(Endpoint):
             stream.fail(removed(request.peer))
         elif self._is_newest(request.peer.id, incarnation):
             streams = self._feeding.get(request.peer.id, ())
-            self._feeding[request.peer.id] = [one for one in streams if not one.is_over] + [stream]
+            self._feeding[request.peer.id] = [other for other in streams if not other.is_over] + [
+                stream
+            ]
             stream.on_end(self.loop.start_task(self.feed(request, stream)).cancel)
 
     async def answer(self, request: Request) -> Reply:

@@ -164,7 +164,9 @@ class SimJournal(Journal):
         return stored
 
     def _prune(self) -> None:
-        kept = {str(one.name) for one in (self._on.snapshot, self._on.older) if one is not None}
+        kept = {
+            str(stored.name) for stored in (self._on.snapshot, self._on.older) if stored is not None
+        }
         for path in self._directory.glob("snapshot-*"):
             if path.suffix != ".part" and path.name not in kept:
                 path.unlink()

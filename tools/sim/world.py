@@ -222,7 +222,7 @@ class World:
         Nodes in `dead` are expected to be down.
         """
         rows = self.checkers.states.newest.members
-        removed = {one.id for one in rows.values() if one.is_removed}
+        removed = {member.id for member in rows.values() if member.is_removed}
         gone = {*dead, *self.removed, *removed}
         alive = [node for node in self.hosts if node not in gone]
         found = self._consensus_faults() + self._member_faults(gone)
@@ -259,13 +259,17 @@ class World:
 
     def _time_faults(self) -> list[str]:
         voters = self.checkers.raft.conf.voters
-        clocks_ms = [one.host.wall_ms() for one in self.managers() if one.id in voters]
-        leader = next(one.manager for one in self.managers() if one.manager and one.leads)
+        clocks_ms = [manager.host.wall_ms() for manager in self.managers() if manager.id in voters]
+        leader = next(
+            manager.manager for manager in self.managers() if manager.manager and manager.leads
+        )
         return time_faults(leader.proposals.log_time_ms(), clocks_ms, len(voters))
 
     def _consensus_faults(self) -> list[str]:
         members = self.checkers.raft.conf.members
-        statuses = [one.driver.core.status() for one in self.managers() if one.id in members]
+        statuses = [
+            manager.driver.core.status() for manager in self.managers() if manager.id in members
+        ]
         leaders = [status for status in statuses if status.role is Role.LEADER]
         if len(leaders) != 1:
             return [f"{len(leaders)} leaders"]
@@ -280,9 +284,9 @@ class World:
 def wanted_managers(members: Mapping[NodeId, Member]) -> frozenset[NodeId]:
     """Return the members that are to vote."""
     return frozenset(
-        one.id
-        for one in members.values()
-        if one.role is MemberRole.MANAGER and not (one.leaves or one.is_removed)
+        member.id
+        for member in members.values()
+        if member.role is MemberRole.MANAGER and not (member.leaves or member.is_removed)
     )
 
 

@@ -244,7 +244,9 @@ def main(arguments: list[str]) -> int:
         f"{platform.python_version()}, of which {report.clock(given.prepared_s)} to prepare .venv"
     )
     print("\n".join(lines + verdict.last_words(run.results, repeated)), flush=True)
-    return next((one.code for one in run.results if one.code != 0 and one not in repeated), 0)
+    return next(
+        (result.code for result in run.results if result.code != 0 and result not in repeated), 0
+    )
 
 
 if __name__ == "__main__":

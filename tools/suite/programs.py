@@ -12,6 +12,6 @@ if __name__ == "__main__":
         packages.from_conda(name)
     packages.from_debian("mariadb", MARIADB_PACKAGES)
     packages.from_debian("bind", packages.BIND)
-    obstacles = [obstacle for one in (postgres, s3, sops) if (obstacle := one.install())]
+    obstacles = [obstacle for program in (postgres, s3, sops) if (obstacle := program.install())]
     obstacles += filter(None, map(postgres.install, postgres.RELEASES))
     sys.exit("\n".join(f"error: {obstacle}" for obstacle in obstacles) or 0)

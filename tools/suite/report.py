@@ -17,10 +17,10 @@ two runs, so did the speed of the machine."""
 def by_part(results: Sequence[Result]) -> list[str]:
     """Return the lines of a table with a row for each part."""
     rows: list[Sequence[str]] = [("wall", "cpu", *SHOWN_STATES, "loop", "part")]
-    for one in results:
-        shares = (f"{one.shares[state]:.0%}" if one.shares else "-" for state in SHOWN_STATES)
-        times = (clock(one.wall_s), clock(one.processor_s))
-        rows.append((*times, *shares, f"{one.loop_ms:.1f}ms", one.part.name))
+    for result in results:
+        shares = (f"{result.shares[state]:.0%}" if result.shares else "-" for state in SHOWN_STATES)
+        times = (clock(result.wall_s), clock(result.processor_s))
+        rows.append((*times, *shares, f"{result.loop_ms:.1f}ms", result.part.name))
     return _table(rows)
 
 

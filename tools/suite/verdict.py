@@ -45,7 +45,7 @@ def repeat(results: Sequence[Result]) -> list[Result]:
 def last_words(results: Sequence[Result], repeated: Sequence[Result] = ()) -> list[str]:
     """Return a line for each failed part and test, and last a line for each repeated test."""
     lines = []
-    for result in (one for one in results if one.code != 0 and one not in repeated):
+    for result in (result for result in results if result.code != 0 and result not in repeated):
         words = shlex.join([*result.part.program, *result.part.arguments])
         lines.append(f"run: exit code {result.code} from {result.part.name}: python {words}")
         lines += [f"run: failed {test} {result.reasons.get(test, '')}" for test in result.failed]

@@ -97,7 +97,7 @@ class Life:
             outcome = self._watched(self.ours, step, self._act)
         faults += [] if outcome.done.returncode else failed_requests()
         self.last = outcome.done
-        self._starts |= {one.facts["token"]: one.role for one in outcome.after}
+        self._starts |= {container.facts["token"]: container.role for container in outcome.after}
         faults += promises.unkept(step, self.project, outcome, self.ours.rows)
         if plan is not None:
             faults += promises.unforetold(plan, self.project, outcome)
@@ -137,8 +137,8 @@ class Life:
         before, since_s = side.running(), time.time_ns() / 1e9
         done = act(step)
         present, tokens = side.containers(), self._tokens[side]
-        after = [one for one in present if one.facts]
-        tokens |= {one.role: one.facts["token"] for one in (*before, *after)}
+        after = [container for container in present if container.facts]
+        tokens |= {container.role: container.facts["token"] for container in (*before, *after)}
         if step.kind == "down" and not done.returncode and step.roles in ([], ["db"]):
             is_gone = f"{self.project.name}_data" not in side.volumes()
             if is_gone and (step.has("-v") or not self.project.has_named_volume):
@@ -218,7 +218,9 @@ class Life:
 
     def _rows_on_disk(self) -> str:
         self._must("start", self.project.names["db"])
-        return "".join(one.facts["rows"] for one in self.ours.running() if one.role == "db")
+        return "".join(
+            container.facts["rows"] for container in self.ours.running() if container.role == "db"
+        )
 
     def _commit(self, step: Step) -> Done:
         """Let the cluster follow the folder's repository for one or two commits."""
@@ -249,7 +251,7 @@ class Life:
                 keep = ["--keep=all"] if self.project.runs_postgres else []
                 self._must("backup", "enable", folder, "--schedule=off", "--drill=off", *keep)
                 self.world.has_backups = True
-            if not any(one.role == "db" for one in self.ours.running()):
+            if not any(container.role == "db" for container in self.ours.running()):
                 return NOTHING
             self._saved = self.ours.rows
             done = self._must("backup", "run", "--accept-sizes")
@@ -257,7 +259,7 @@ class Life:
             return done
         if step.kind == "backup ls":
             return (self._type if self._saved is None else self._must)(*self._words(step))
-        if self._saved and any(one.role == "db" for one in self.ours.running()):
+        if self._saved and any(container.role == "db" for container in self.ours.running()):
             return self._use_backup(step, self._saved)
         return NOTHING
 
@@ -318,18 +320,20 @@ class Life:
             self._type(context, "service", "inspect", service),
             self._must(context, "events", "--since=1d"),
         )
-        shown = (line for one in answers for line in one.stdout.splitlines() if name in line)
+        shown = (line for answer in answers for line in answer.stdout.splitlines() if name in line)
         self._faults += (f"privacy: a key of another stack reads: {line}" for line in shown)
         return self._must("client", "revoke", key)
 
     def _disturb(self, step: Step) -> Done:
         """Drain or break the host of a role. Its services must then recover without help."""
         before, since_s = self.ours.running(), time.monotonic()
-        host = next((one.host for one in before if one.role in step.roles), "a")
+        host = next((container.host for container in before if container.role in step.roles), "a")
         if step.kind == "drain":
             if not self._type("node", "drain", host, "--timeout=30s").returncode:
-                left = (one for one in self.ours.running() if one.host == host)
-                self._faults += (f"untrue success: {one.role} is still there" for one in left)
+                left = (container for container in self.ours.running() if container.host == host)
+                self._faults += (
+                    f"untrue success: {container.role} is still there" for container in left
+                )
             self._must("node", "activate", host)
         else:
             self.script.append(f"# {step.kind} on the host {host}")
@@ -338,8 +342,8 @@ class Life:
                 step.kind, host, lambda: self._look_at_outage(host, before, back_s)
             )
         self._faults += lasting(lambda: self._unhealed(before), HEAL_S)
-        for one in (one for one in self.ours.running() if one.role == "db"):
-            kept = one.facts["rows"]
+        for container in (container for container in self.ours.running() if container.role == "db"):
+            kept = container.facts["rows"]
             if step.kind != "drain" and self._may_lose(kept, since_s):
                 self.ours.rows = kept
         return NOTHING
@@ -363,8 +367,10 @@ class Life:
     def _write_row(self) -> None:
         for side in (self.ours,) if self._is_apart else (self.ours, self.theirs):
             running = side.running()
-            for one in (one for one in running if one.role == "db" and self._faults):
-                side.rows = one.facts["rows"]  # one loss is one fault
+            for container in (
+                container for container in running if container.role == "db" and self._faults
+            ):
+                side.rows = container.facts["rows"]  # one loss is one fault
             side.write(running, len(self._written_s))
         self._written_s.append(time.monotonic())
 
@@ -428,7 +434,7 @@ class Life:
         """Repeat a step that has worked, or follow the hint of a refusal."""
         code = outcome.done.returncode
         if not code and step.kind == "down":
-            left = {one.role for one in self.ours.containers()} & {
+            left = {container.role for container in self.ours.containers()} & {
                 *(step.roles or self.project.names)
             }
             self._faults += (f"untrue success: a host has a container of {x}" for x in left)
@@ -467,9 +473,9 @@ class Life:
         file.write_text("")
 
         def missed() -> Iterator[str]:
-            for one in self.ours.running():
-                if one.facts["token"] not in (text := file.read_text()):
-                    yield f"logs: `logs -f` has missed a task of {one.role}: {text[-300:]}"
+            for container in self.ours.running():
+                if container.facts["token"] not in (text := file.read_text()):
+                    yield f"logs: `logs -f` has missed a task of {container.role}: {text[-300:]}"
 
         follower = Forked(("logs", "-f"), self.ours.environment, file, file, self.folder)
         try:
@@ -481,11 +487,13 @@ class Life:
 
     def _unready(self) -> Iterator[str]:
         nodes = json.loads(self.ours.run("node", "ls", "-o", "json").stdout or "[]")
-        if [one["state"] for one in nodes] != ["ready"] * len(self.world.hosts.names):
+        if [node["state"] for node in nodes] != ["ready"] * len(self.world.hosts.names):
             yield "healing: not all nodes are ready"
 
     def _unhealed(self, before: Iterable[Container]) -> Iterator[str]:
-        had, has = (Counter(one.role for one in some) for some in (before, self.ours.running()))
+        had, has = (
+            Counter(container.role for container in some) for some in (before, self.ours.running())
+        )
         if had != has:
             yield f"healing: {dict(had)} ran before, and {dict(has)} run now"
         else:

@@ -30,13 +30,13 @@ class Outcome:
 
     def of(self, role: str) -> list[Container]:
         """Return the role's containers after the step."""
-        return [one for one in self.after if one.role == role]
+        return [container for container in self.after if container.role == role]
 
     @property
     def renewed(self) -> set[str]:
         """The roles of which a container has started."""
-        had = {one.facts["token"] for one in self.before}
-        return {one.role for one in self.after if one.facts["token"] not in had}
+        had = {container.facts["token"] for container in self.before}
+        return {container.role for container in self.after if container.facts["token"] not in had}
 
     @property
     def is_unchanged(self) -> bool:
@@ -59,7 +59,9 @@ def disagreements(step: Step, project: Project, ours: Outcome, theirs: Outcome) 
         return
     keys = ["version", "variable"] + ([] if intended("Edited files") else ["file", "secret"])
     for role in project.names:
-        here, there = ({_only(one.facts, keys) for one in x.of(role)} for x in (ours, theirs))
+        here, there = (
+            {_only(container.facts, keys) for container in x.of(role)} for x in (ours, theirs)
+        )
         if here != there:
             yield f"containers: {role} has {here or None}, and {there or None} with Compose"
     for order in _orders(step, project, theirs) - _orders(step, project, ours):
@@ -89,7 +91,7 @@ def _orders(step: Step, project: Project, outcome: Outcome) -> set[str]:
         return second not in events or first not in events[events.index(second) :]
 
     found = set()
-    for role, needed in ((role, one) for role, some in project.needs.items() for one in some):
+    for role, needed in ((role, node) for role, some in project.needs.items() for node in some):
         if step.kind in ("stop", "down") and precedes(("die", role), ("kill", needed)):
             found.add(f"{role} ends before {needed} gets its signal")
         is_ready = ("die" if needed == "migration" else "start", needed)

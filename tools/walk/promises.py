@@ -20,11 +20,11 @@ def unkept(step: Step, project: Project, outcome: Outcome, rows: str) -> Iterato
     done = outcome.done
     if done.returncode == HUNG or "Traceback" in done.stderr:
         yield "crash: the command hangs, or ends with a traceback"
-    seen = [one.facts for one in outcome.of("db")]
+    seen = [container.facts for container in outcome.of("db")]
     has_files = project.has_named_volume and not project.runs_postgres
     if step.kind == "run" and step.roles == ["db"] and has_files:
         seen += filter(None, [facts_in(done.stdout)])
-    for facts in (one for one in seen if one["rows"] != rows):
+    for facts in (shown for shown in seen if shown["rows"] != rows):
         yield f"data: the database has the rows [{facts['rows']}], and not [{rows}]"
     if done.returncode in REFUSALS and not outcome.is_unchanged:
         yield "refusal: other containers run than before"
@@ -33,7 +33,7 @@ def unkept(step: Step, project: Project, outcome: Outcome, rows: str) -> Iterato
 
 
 def _untrue(step: Step, project: Project, outcome: Outcome) -> Iterator[str]:
-    ran = {one.role for one in outcome.before}
+    ran = {container.role for container in outcome.before}
     match step.kind:
         case "up" | "move-in" | "commit":
             for role in step.roles or sorted(project.needs.keys() - {"migration", "admin"}):
@@ -57,7 +57,9 @@ def _unlike_folder(
     keys += ["version"] if role == "web" and (step.has("--build") or step.kind == "commit") else []
     if not running:
         yield f"{role} does not run"
-    for key in (x for x in keys if any(one.facts[x] != getattr(project, x) for one in running)):
+    for key in (
+        x for x in keys if any(container.facts[x] != getattr(project, x) for container in running)
+    ):
         yield f"the {key} of {role} is not that of the folder"
 
 
@@ -68,7 +70,7 @@ def unforetold(plan: Done, project: Project, outcome: Outcome) -> Iterator[str]:
             yield f"plan: it ended with {plan.returncode}: {plan.stderr[-300:]}"
         return
     rows = json.loads(plan.stdout)["services"]
-    starting = {one["name"] for one in rows if one["tasks"] or one["replaced"]}
+    starting = {row["name"] for row in rows if row["tasks"] or row["replaced"]}
     for role in project.needs.keys() - {"migration", "admin"}:
         is_foretold = f"{project.name}_{project.names[role]}" in starting
         if is_foretold != (role in outcome.renewed):
@@ -93,19 +95,24 @@ def misreported(
 ) -> Iterator[str]:
     """Yield where the reports differ from the containers. `verdicts` are `status` and `doctor`."""
     tasks = json.loads(ps.stdout or "[]")
-    listed = {one["runtime_id"] for one in tasks if one["state"] == "running"}
-    if listed != {one.id for one in running}:
+    listed = {task["runtime_id"] for task in tasks if task["state"] == "running"}
+    if listed != {container.id for container in running}:
         yield f"reports: `ps` has {len(listed)} running tasks, and {len(running)} answer"
     roles = {f"{project.name}_{name}": role for role, name in project.names.items()}
     down, is_whole = [], True
-    for one in json.loads(why.stdout or "{}").get("services", ()):
-        role = roles.get(one["service"])
+    for service in json.loads(why.stdout or "{}").get("services", ()):
+        role = roles.get(service["service"])
         count = sum(container.role == role for container in running)
-        is_whole &= one["healthy"] == one["desired"] and "paused" not in str(one["summary"])
-        if role != "migration" and one["healthy"] > count:
-            yield f"reports: `why` has {one['healthy']} healthy tasks of {role}, and {count} answer"
-        if role != "migration" and one["desired"] and not count:
-            down.append(one["service"])
+        is_whole &= service["healthy"] == service["desired"] and "paused" not in str(
+            service["summary"]
+        )
+        if role != "migration" and service["healthy"] > count:
+            yield (
+                f"reports: `why` has {service['healthy']} healthy tasks of {role}, "
+                f"and {count} answer"
+            )
+        if role != "migration" and service["desired"] and not count:
+            down.append(service["service"])
     for done in verdicts:
         text = done.stdout + done.stderr
         if down and not any(name in text for name in down):

@@ -77,23 +77,25 @@ class Side:
         for engine in self.engines:
             with engine.api() as api:
                 listed = api.containers(all=True, filters=self._filters)
-            found += [self._looked_at(engine, one) for one in listed]
-        return sorted(found, key=lambda one: (one.role, one.id))
+            found += [self._looked_at(engine, container) for container in listed]
+        return sorted(found, key=lambda container: (container.role, container.id))
 
     def running(self) -> list[Container]:
         """Return the containers whose app answers."""
-        return [one for one in self.containers() if one.facts]
+        return [container for container in self.containers() if container.facts]
 
     def _looked_at(self, engine: Engine, listed: Mapping[str, Any]) -> Container:
         role, networks = self._role(listed["Labels"]), listed["NetworkSettings"]["Networks"]
-        address = max((one["IPAddress"] for one in networks.values()), default="")
+        address = max((network["IPAddress"] for network in networks.values()), default="")
         facts: dict[str, str] = {}
         runs = listed["State"] == "running" and role not in ("migration", "")
         until_s = time.monotonic() + LISTEN_S * (8 if self.project.runs_postgres else 1)
         with self.rig.entered(engine.host):
             while runs and address and not (facts := ask(address, 80, "facts")):
                 time.sleep(0.1)
-                states = (one["State"]["Running"] for one in engine.inspected(listed["Id"]))
+                states = (
+                    container["State"]["Running"] for container in engine.inspected(listed["Id"])
+                )
                 runs = any(states) and time.monotonic() < until_s
         return Container(role=role, id=listed["Id"], host=engine.host, address=address, facts=facts)
 
@@ -102,13 +104,13 @@ class Side:
         if labels.get("com.docker.compose.oneoff") == "True":
             return ""
         name = labels.get(self.service_label, "").removeprefix(f"{self.project.name}_")
-        return next((role for role, one in self.project.names.items() if one == name), "")
+        return next((role for role, other in self.project.names.items() if other == name), "")
 
     def write(self, running: Sequence[Container], row: int) -> None:
         """Give the database a row, if it runs."""
-        for one in (one for one in running if one.role == "db"):
-            with self.rig.entered(one.host):
-                if ask(one.address, 80, f"write?{row}"):
+        for container in (container for container in running if container.role == "db"):
+            with self.rig.entered(container.host):
+                if ask(container.address, 80, f"write?{row}"):
                     self.rows += f"{row},"
 
     def events(self, since_s: float) -> list[tuple[str, str]]:
@@ -119,16 +121,16 @@ class Side:
         for engine in self.engines:
             with engine.api() as api:
                 found += api.events(filters=filters, decode=True, **span)
-        found.sort(key=lambda one: one["timeNano"])
-        return [(one["Action"], self._role(one["Actor"]["Attributes"])) for one in found]
+        found.sort(key=lambda path: path["timeNano"])
+        return [(path["Action"], self._role(path["Actor"]["Attributes"])) for path in found]
 
     def volumes(self) -> list[str]:
         """Return the project's named volumes that some engine has."""
         names = []
         for engine in self.engines:
             with engine.api() as api, suppress(APIError):
-                names += [one["Name"] for one in api.volumes()["Volumes"] or ()]
-        return [one for one in names if re.fullmatch(f"{self.project.name}_(data|uploads)", one)]
+                names += [volume["Name"] for volume in api.volumes()["Volumes"] or ()]
+        return [name for name in names if re.fullmatch(f"{self.project.name}_(data|uploads)", name)]
 
 
 class Ours(Side):

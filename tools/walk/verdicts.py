@@ -36,16 +36,18 @@ class Verdict:
     def of_stack(self, name: str) -> Row:
         """Return whether the stack survives the loss of a server; empty if it has no verdict."""
         rows = json.loads(self.document.stdout or "{}").get("verdicts") or ()
-        return next((one for one in rows if one["stack"] == name), {})
+        return next((row for row in rows if row["stack"] == name), {})
 
     @property
     def remedies(self) -> list[tuple[str, ...]]:
         """The words of each first remedy that is a command of meshswarm."""
         firsts = (
-            x["command"] for one in troubles(self.problems or ()) for x in one["remedies"][:1]
+            x["command"]
+            for trouble in troubles(self.problems or ())
+            for x in trouble["remedies"][:1]
         )
-        ours = (one for one in dict.fromkeys(firsts) if one.startswith("meshswarm "))
-        return [tuple(shlex.split(one)[1:]) for one in ours]
+        ours = (first for first in dict.fromkeys(firsts) if first.startswith("meshswarm "))
+        return [tuple(shlex.split(network)[1:]) for network in ours]
 
 
 def inconsistent(verdict: Verdict) -> Iterator[str]:
@@ -64,10 +66,10 @@ def unwell(
 ) -> Iterator[str]:
     """Yield the reasons for which `status` must not say that all is well."""
     roles = {f"{project.name}_{name}": role for role, name in project.names.items()}
-    answering = {"migration", *(one.role for one in running)}
-    for one in json.loads(why.stdout or "{}").get("services", ()):
-        if one["desired"] and roles.get(one["service"]) not in answering:
-            yield f"no container of {one['service']} answers"
+    answering = {"migration", *(container.role for container in running)}
+    for service in json.loads(why.stdout or "{}").get("services", ()):
+        if service["desired"] and roles.get(service["service"]) not in answering:
+            yield f"no container of {service['service']} answers"
     for row in json.loads(volumes.stdout or "[]"):
         if not is_protected([row]):
             yield f"no copy of {row['name']} is in sync"
@@ -76,12 +78,12 @@ def unwell(
 def misjudged(stack: Row, name: str, volumes: Done) -> Iterator[str]:
     """Yield where the verdict of a stack whose database runs contradicts the list of volumes."""
     rows = [x for x in json.loads(volumes.stdout or "[]") if x["name"] == f"{name}_data"]
-    is_copied = is_protected(rows) and all(one["standbys"] for one in rows)
+    is_copied = is_protected(rows) and all(row["standbys"] for row in rows)
     if not stack:
         yield "verdict: the stack runs, but has none"
     elif rows and stack["survives"] and not (is_copied and stack["back_s"]):
         yield f"verdict: no copy of the data is in sync, but {stack['sentence']}"
-    elif rows and is_copied and any(one["code"] == "no_standby" for one in stack["exceptions"]):
+    elif rows and is_copied and any(error["code"] == "no_standby" for error in stack["exceptions"]):
         yield f"verdict: the data has a copy, but {stack['sentence']}"
 
 

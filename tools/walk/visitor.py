@@ -50,11 +50,11 @@ def visiting(addresses: Sequence[str], step: Step) -> Iterator[Callable[[], list
         causes = ", ".join(f"{count} x {cause}" for cause, count in failures.items())
         return [f"entry: requests have failed in a planned step: {causes}"] if causes else []
 
-    is_judged = step.kind in PLANNED and not any(failure_at(one, 5) for one in addresses)
+    is_judged = step.kind in PLANNED and not any(failure_at(address, 5) for address in addresses)
     with ThreadPoolExecutor() as threads:
-        visits = [threads.submit(visit, one) for one in addresses if is_judged]
+        visits = [threads.submit(visit, address) for address in addresses if is_judged]
         try:
             yield faults
         finally:
             ended.set()
-        failures.update(cause for one in visits for cause in one.result() if cause)
+        failures.update(cause for visit in visits for cause in visit.result() if cause)

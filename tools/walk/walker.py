@@ -70,7 +70,7 @@ def live(world: World, project: Project, steps: Sequence[Step], tally: Tally) ->
             )
             tally.steps += 1
             tally.faulty += bool(faults)
-            tally.pairs.update(pairwise(one.kind for one in steps[:number]))
+            tally.pairs.update(pairwise(step.kind for step in steps[:number]))
             for fault in faults:
                 script, output = tuple(life.script), life.last.stderr
                 yield Finding(fault=fault, steps=steps[:number], script=script, output=output)
@@ -92,7 +92,9 @@ def shrunk(finding: Finding, attempt: Callable[[Sequence[Step]], Sequence[Findin
         end = len(finding.steps) - 1
         while end > 0:
             fewer = [*finding.steps[: max(0, end - size)], *finding.steps[end:]]
-            finding = next((one for one in attempt(fewer) if one.kind == finding.kind), finding)
+            finding = next(
+                (other for other in attempt(fewer) if other.kind == finding.kind), finding
+            )
             end = min(end - size, len(finding.steps) - 1)
         size //= 2
     return finding

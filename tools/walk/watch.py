@@ -51,7 +51,7 @@ class Watch:
             running = self._ours.running()
             for text in (*verdicts.unwell(project, running, *reports), *self._unreached(running)):
                 yield f"verdict: all is well, but {text}"
-            if any(one.role == "db" for one in running):
+            if any(container.role == "db" for container in running):
                 stack = verdict.of_stack(project.name)
                 yield from verdicts.misjudged(stack, project.name, reports[1])
 
@@ -62,8 +62,8 @@ class Watch:
 
     def stranded(self, before: Iterable[Container], host: str) -> Iterator[str]:
         """Yield the roles that ran before, and now run on no other host than this one."""
-        elsewhere = {one.role for one in self._ours.running() if one.host != host}
-        for role in sorted({one.role for one in before} - elsewhere):
+        elsewhere = {container.role for container in self._ours.running() if container.host != host}
+        for role in sorted({container.role for container in before} - elsewhere):
             yield f"verdict: the stack was to survive the loss of {host}, but {role} is not back"
 
     def overlooked(self, host: str) -> Iterator[str]:
@@ -72,13 +72,17 @@ class Watch:
         if verdict.problems is None:
             return  # an election is under way
         yield from verdicts.inconsistent(verdict)
-        if not any(one["subject"] == host for one in troubles(verdict.problems)):
+        if not any(trouble["subject"] == host for trouble in troubles(verdict.problems)):
             yield f"verdict: no problem is about {host}: {verdict.text.stdout[:300]}"
 
     def admits_loss(self, project: Project) -> bool:
         """Return whether `status` says that the project has lost writes."""
-        losses = (one for one in self._verdict().problems or () if one["code"] == "writes_lost")
-        return any(one["subject"].startswith(f"{project.name}_") for one in losses)
+        losses = (
+            problem
+            for problem in self._verdict().problems or ()
+            if problem["code"] == "writes_lost"
+        )
+        return any(loss["subject"].startswith(f"{project.name}_") for loss in losses)
 
     def due_remedies(self) -> list[tuple[str, ...]]:
         """Return the first remedies to try after this step. Each is tried once in a life.
@@ -86,7 +90,7 @@ class Watch:
         A remedy that changes something waits for one more step, so that steps meet its problem too.
         """
         self._steps_advised.update(self._advised)
-        turns = ((one, 1 if verdicts.is_reading(one) else 2) for one in self._advised)
+        turns = ((advice, 1 if verdicts.is_reading(advice) else 2) for advice in self._advised)
         return [words for words, turn in turns if self._steps_advised[words] == turn]
 
     def _verdict(self) -> Verdict:
@@ -94,7 +98,7 @@ class Watch:
         return Verdict(document=run("status", "-o", "json"), text=run("status"))
 
     def _unreached(self, running: Iterable[Container]) -> Iterator[str]:
-        if {"web", "db"} <= {one.role for one in running}:
+        if {"web", "db"} <= {container.role for container in running}:
             for host in self._world.hosts.names:
                 if not ask(self._world.rig.address(host), PORT, "db"):
                     yield f"web and db run, but a request to {host} does not reach both"

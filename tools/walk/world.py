@@ -47,7 +47,7 @@ class World:
 
     def add_entry(self) -> None:
         """Run the HTTP entry on all hosts."""
-        put_traefik(self.hosts.folder, *(one.url for one in self.hosts.engines.values()))
+        put_traefik(self.hosts.folder, *(engine.url for engine in self.hosts.engines.values()))
         Dev(self.hosts.folder).run("entry", "enable", f"--image={TRAEFIK}", timeout_s=180)
 
     def commit(self, folder: Path) -> str:

@@ -49,9 +49,9 @@ async def gathered(
 
     Without `with_sizes`, snapshots have no size. Measuring a snapshot means listing its files.
     """
-    nodes = [one for one in view.servers() if not awaits_restore(view, one.id)]
-    engines = [one for one in nodes if one.description.runtimes != (RuntimeKind.PROCESS,)]
-    pools = [one for one in engines if has_pool(one)]
+    nodes = [server for server in view.servers() if not awaits_restore(view, server.id)]
+    engines = [node for node in nodes if node.description.runtimes != (RuntimeKind.PROCESS,)]
+    pools = [node for node in engines if has_pool(node)]
     primaries = {row.primary for row in view.volume_sets.values() if row.kept and with_sizes}
     async with asyncio.TaskGroup() as group:
         retained_data = group.create_task(
@@ -68,7 +68,7 @@ async def gathered(
     silent = retained_data.result()[1] | replaced.result()[1] | files.result()[1]
     for name, why in sorted(silent.items()):
         tell(warning(f"the copies on {name} are not known: {why}"))
-    by_key = {key: one for own in sizes.values() for key, one in own.items()}
+    by_key = {key: by_name for own in sizes.values() for key, by_name in own.items()}
     return all_copies(
         view, retained_data.result()[0], replaced.result()[0], files.result()[0], by_key
     )
@@ -77,14 +77,14 @@ async def gathered(
 def full_name(view: View, copies: Sequence[Copy], text: str) -> str:
     """Return the full name of the service, slot or volume that `text` means in this folder."""
     data = data_with_copies(view, copies)
-    names = {name for one in data for name in (one.name, *one.slots, *services_of(one))}
+    names = {name for other in data for name in (other.name, *other.slots, *services_of(other))}
     return in_project(view, text, {*names, *view.stacks, *view.service_ids})
 
 
 def choice_of(view: View, copies: Sequence[Copy], text: str) -> Choice:
     """Return a `Choice` that selects the newest copy of this service, volume or stack."""
     if (copy := copy_named(copies, text)) is not None:
-        first = next((one.name for one in copy.content.parts), "NAME")
+        first = next((part.name for part in copy.content.parts), "NAME")
         raise Invalid(
             f"{text} is a copy, not a service, volume or stack",
             hint=f"name a service, volume or stack, as in: {first} --at {text}",
@@ -112,7 +112,7 @@ def check_removable(copy: Copy) -> Origin:
 
 async def remove(client: Client, copy: Copy) -> None:
     """Delete a snapshot, replaced data or a kept file."""
-    origin, names = check_removable(copy), tuple(one.name for one in copy.content.parts)
+    origin, names = check_removable(copy), tuple(part.name for part in copy.content.parts)
     if origin.kind is OriginKind.SNAPSHOT:
         group_id, _, snapshot = origin.key.partition("/")
         await client.propose(DropSnapshot(id=group_id, name=snapshot))

@@ -37,7 +37,9 @@ async def plan_failback(client: Client, volume: str) -> PlannedTakeover | Planne
     if (lost := last_retained(view, row)) is None:
         return await takeovers.plan_return(client, volume)
     known, prefix = await copies.gathered(client, view), f"{row.id}.{lost.epoch}."
-    copy = next((one for one in known if one.origin and one.origin.key.startswith(prefix)), None)
+    copy = next(
+        (copy for copy in known if copy.origin and copy.origin.key.startswith(prefix)), None
+    )
     if copy is None:
         said = f"{lost.source_name} no longer has its data of {row.title}, or does not answer"
         raise Conflict(said, hint="meshswarm backup ls")

@@ -70,7 +70,7 @@ async def rebuild(
     await _remove_old_nodes(client, tell)
 
     view = await client.read(*TABLES)
-    services = [one for one in view.services.values() if not one.spec.mode.is_job]
+    services = [service for service in view.services.values() if not service.spec.mode.is_job]
     for service in services:  # its tasks may have failed without their image or their database
         await client.propose(RetryService(service_id=service.id))
     earlier = "`meshswarm backup restore SERVICE --at TIME` takes an earlier backup"
@@ -83,7 +83,7 @@ async def rebuild(
         raise MeshswarmError(
             "the cluster runs, but some of its data is not back", details=missing, hint=AGAIN
         )
-    if whole := frozenset(one.spec.name for one in services):
+    if whole := frozenset(service.spec.name for service in services):
         await wait(client, WaitGoal(whole=whole, any_revision=True), timeout_s, tell)
     return ended
 
@@ -160,7 +160,7 @@ async def saved_state(repository: Repository, until_ms: int | None) -> SavedStat
             raise NotFound(f"{url} has no backup of a cluster", hint="check the address")
         state = newest_state(states, None if until_ms is None else backup_id(max(0, until_ms)))
         if state is None:
-            hint = f"the oldest is --at {min(one.backup for one in states)}"
+            hint = f"the oldest is --at {min(snapshot.backup for snapshot in states)}"
             raise NotFound(f"{url} has no backup up to that time", hint=hint)
         arguments = ("--no-lock", "dump", state.id, f"/{STATE_FILE}")
         async with restic.running(*arguments) as process:

@@ -57,7 +57,7 @@ async def rehearse(
         tell(warning(f"the rehearsal leaves out {listed(left)}: meshswarm help rollouts"))
     try:
         results, lines = await _run(client, stack.name, release, files, tell)
-        failed = next((one for one in results if one.failure), None)
+        failed = next((result for result in results if result.failure), None)
         old = failed and await _failure_of_present(client, view, stack.name, release, failed, tell)
     except (Conflict, NotFound) as error:
         raise Conflict(
@@ -79,10 +79,11 @@ async def rehearse(
             hint="no service or data was changed; try a fix with `meshswarm plan --rehearse`",
         )
     times = (
-        f"; {one.service} {'took' if one.service in release.migrations else 'was ready after'} "
-        f"{span(max(1_000, round(one.took_ms, -3)))}"
-        for one in results
-        if one.service in (*changed, *release.migrations)
+        f"; {result.service} "
+        f"{'took' if result.service in release.migrations else 'was ready after'} "
+        f"{span(max(1_000, round(result.took_ms, -3)))}"
+        for result in results
+        if result.service in (*changed, *release.migrations)
     )
     tell(info(f"the rehearsal has passed{''.join(times)}"))
     started = (x for x in release.specs if x.name in changed and x.name not in release.migrations)
@@ -95,20 +96,22 @@ async def rehearse(
 
 def _changed(view: View, stack: StackSpec, files: Sequence[Content]) -> set[str]:
     """Return the services that get other tasks, if these configs and secrets are new."""
-    uses = {(use.kind, use.source) for one in stack.services for use in one.task.files}
+    uses = {(use.kind, use.source) for service in stack.services for use in service.task.files}
     versions = {pin_key(*use): row.version for use in uses if (row := view.file(*use))}
-    versions |= {pin_key(one.kind, one.name): Version(view.index + 1) for one in files}
-    return {one.name for one in stack.services if is_release(view, one, versions)}
+    versions |= {pin_key(content.kind, content.name): Version(view.index + 1) for content in files}
+    return {service.name for service in stack.services if is_release(view, service, versions)}
 
 
 def release_of(view: View, stack: StackSpec, changed: set[str]) -> Rehearsal:
     """Return the services that run after the deploy, without those that have done their work."""
-    migrations = {one.name for one in migrations_of(stack)}
-    jobs = (one.name for one in stack.services if one.mode.is_job)
+    migrations = {spec.name for spec in migrations_of(stack)}
+    jobs = (service.name for service in stack.services if service.mode.is_job)
     done = {*completed(view, stack.name), *jobs} - changed
-    specs = [one for one in stack.services if one.name not in done]
+    specs = [service for service in stack.services if service.name not in done]
     specs = [
-        one for one in specs if rehearsals.can_rehearse(one) and (one.replicas or one.autoscale)
+        spec
+        for spec in specs
+        if rehearsals.can_rehearse(spec) and (spec.replicas or spec.autoscale)
     ]
     return Rehearsal(
         specs=tuple(specs), migrations=tuple(x.name for x in specs if x.name in migrations)
@@ -124,11 +127,13 @@ async def _failure_of_present(
     tell(info(f"{failed.service} has failed on the copy; trying the present version there"))
     stages = rehearsals.stages_of(new.specs)
     last = next(at for at, stage in enumerate(stages) if failed.service in (x.name for x in stage))
-    present = (view.service_named(one.name) for stage in stages[: last + 1] for one in stage)
-    specs = tuple(one.spec for one in present if one and rehearsals.can_rehearse(one.spec))
+    present = (view.service_named(spec.name) for stage in stages[: last + 1] for spec in stage)
+    specs = tuple(
+        service.spec for service in present if service and rehearsals.can_rehearse(service.spec)
+    )
     old = evolve(new, specs=specs)
     results, _ = await _run(client, stack, old, (), ignore, title=f"{stack} as it runs now")
-    return next((one for one in results if one.failure), None)
+    return next((result for result in results if result.failure), None)
 
 
 async def _run(
@@ -153,7 +158,7 @@ async def _run(
         async with opened(client, row, tell, files=commands) as row:
             results = row.rehearsal.results if row.rehearsal else ()
             view = await client.read(Table.SERVICES, Table.TASKS)
-            for name in [one.service for one in results if one.failure][:1]:
+            for name in [result.service for result in results if result.failure][:1]:
                 for task in tasks_of(view, row, slot_in(row, name))[:1]:
                     found = await last_lines(
                         client, task.id, name, task.status.message, tell, LINES
@@ -188,7 +193,9 @@ async def _with_files(
     client: Client, row: Restore, release: Rehearsal, files: Sequence[Content]
 ) -> tuple[Restore, list[Command]]:
     """Give new configs and secrets names of their own, since production must not get them yet."""
-    names = {(one.kind, one.name): f"{trial_files(row)}{at}" for at, one in enumerate(files)}
+    names = {
+        (content.kind, content.name): f"{trial_files(row)}{at}" for at, content in enumerate(files)
+    }
 
     def renamed(spec: ServiceSpec) -> ServiceSpec:
         uses = (

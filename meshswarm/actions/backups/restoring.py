@@ -61,18 +61,18 @@ def planned_for(view: View, choice: Choice, into: str | None = None) -> list[Res
 
 def data_meant(view: View, text: str) -> str:
     """Return the full name of the service or volume that `text` means in this folder."""
-    stacks = {one.spec.stack or "" for one in view.services.values()}
+    stacks = {service.spec.stack or "" for service in view.services.values()}
     return in_project(view, text, {*stacks, *view.service_ids, *restores.saved_names(view)})
 
 
 def _refuse_shrunk(view: View, row: Restore) -> None:
     """Let the user choose if the newest backup may have been made after the data was lost."""
     saved = () if row.origin else view.backups[row.backup].parts
-    unused = {one.name for one in backups.data_in(view) if not one.services}
+    unused = {data.name for data in backups.data_in(view) if not data.services}
     names = {row.source_of(name) for name in row.names} - unused
     slots = {slot for part in row.parts for slot in part.slots}
     for data in (backups.data_of(x) for x in saved if x.name in names and slots & {*x.slots}):
-        parts = {one.id: backups.part_for(one, data) for one in backups.newest_first(view)}
+        parts = {backup.id: backups.part_for(backup, data) for backup in backups.newest_first(view)}
         good = next((key for key, part in parts.items() if part and not part.has_shrunk), None)
         if (newest := parts[row.backup]) and newest.has_shrunk and good:
             raise Conflict(
@@ -110,13 +110,21 @@ def described(view: View, row: Restore) -> Iterator[str]:
         why = "`restore` imports the dump" if is_filled else "the backup does not have it"
         yield f"  {name} starts empty, because {why}"
     same = (
-        one for one in view.restores.values() if (one.backup, one.title) == (row.backup, row.title)
+        restore
+        for restore in view.restores.values()
+        if (restore.backup, restore.title) == (row.backup, row.title)
     )
-    last = max((one for one in same if one.id != row.id), key=lambda one: one.version, default=None)
+    last = max(
+        (restore for restore in same if restore.id != row.id),
+        key=lambda each_restore: each_restore.version,
+        default=None,
+    )
     if last is not None and last.failure and last.paths == row.paths:
         yield f"  the last {last.work} of this backup failed: {last.failure}"
     groups = filter(None, map(groups_by_volume(view).get, row.names if row.replaces else ()))
-    for node in sorted({name_of(view, copy.node_id) for one in groups for copy in one.standbys}):
+    for node in sorted(
+        {name_of(view, copy.node_id) for group in groups for copy in group.standbys}
+    ):
         yield f"  the standby's copy on {node} is given up"
 
 
@@ -137,7 +145,7 @@ def read_too_late(view: View, rows: Sequence[Restore], until_ms: int) -> Iterato
     """
     for backup in backups.newest_first(view):
         own = (row for row in rows if row.backup == backup.id)
-        names = {row.source_of(one.name) for row in own for one in row.parts if not one.recovery}
+        names = {row.source_of(part.name) for row in own for part in row.parts if not part.recovery}
         if names and not 0 < backup.ended_at_ms <= until_ms:
             yield (
                 f"the backup {backup.id} had not ended at that time, so it may have later changes "
@@ -157,13 +165,13 @@ def _amount(row: Restore, part: Part) -> str:
 
 def _left_out(view: View, row: Restore) -> Iterator[str]:
     """Yield a line for each piece of the services' data that does not come from the copy."""
-    sources = {row.source_of(one.name): one.name for one in row.parts}
-    for data in (one for one in backups.data_in(view) if one.services):
+    sources = {row.source_of(part.name): part.name for part in row.parts}
+    for data in (data for data in backups.data_in(view) if data.services):
         if data.name not in row.names and {*data.slots} & {*row.slots} and not row.paths:
             yield f"  {data.name} keeps its present data"
         for folder in data.skipped if data.name in sources and not row.origin else ():
             name = sources[data.name]
-            if any(is_within(folder, one) for one in row.paths.get(name, [folder])):
+            if any(is_within(folder, path) for path in row.paths.get(name, [folder])):
                 yield f"  {name}/{folder} is excluded from backups, and may start empty"
     for held in filter(None, map(view.held_volumes.get, row.slots)):
         if held.unnamed_of in view.services and not (row.replaces or row.paths):
@@ -180,7 +188,7 @@ def _other_moments(view: View, row: Restore) -> Iterator[str]:
         keep = "keeps its present data, so it" if len(others) == 1 else "keep their data, so they"
         way = f"; to get all data from one moment, restore {stack} instead" if stack else ""
         yield f"  {listed(others, most=5)} {keep} may not fit {listed(row.names, most=5)}{way}"
-    elif row.imports and any(not backups.dump_of(view, one.name) for one in row.parts):
+    elif row.imports and any(not backups.dump_of(view, part.name) for part in row.parts):
         yield "  the dump was made just before the other files were saved, so it may not fit them"
 
 
@@ -210,7 +218,7 @@ async def begin(client: Client, rows: Sequence[Restore]) -> None:
     view = await client.read(*TABLES)
     if staged := tuple(row for row in rows if _whole_snapshot(view, row) is None):
         await client.propose(BeginRestores(restores=staged))
-    for row in (one for one in rows if one not in staged):
+    for row in (restore for restore in rows if restore not in staged):
         await _return_to_snapshot(client, row, None, ignore)
 
 
@@ -228,12 +236,14 @@ async def restore(
             details=[row.failure for row in failed],
             hint="; ".join((*_ways_without_dump(view, failed), _TRY_AGAIN)),
         )
-    for row in (one for one in rows if one not in staged):
+    for row in (row for row in rows if row not in staged):
         await _return_to_snapshot(client, row, timeout_s, tell)
         ended.append(evolve(row, phase=RestorePhase.OVER))
     names = {slot.rpartition(".")[0] for row in ended for slot in row.slots}
     services = filter(None, map(view.service_named, names))
-    if whole := frozenset(one.spec.name for one in services if not one.spec.mode.is_job):
+    if whole := frozenset(
+        service.spec.name for service in services if not service.spec.mode.is_job
+    ):
         await wait(client, WaitGoal(whole=whole, any_revision=True), timeout_s, tell)
     return ended
 
@@ -264,9 +274,11 @@ async def _return_to_snapshot(
 
 def _ways_without_dump(view: View, failed: Sequence[Restore]) -> Iterator[str]:
     """Yield the commands that bring back the saved files of volumes whose dump did not import."""
-    for row in (one for one in failed if one.imports and one.backup in view.backups):
-        saved = {one.name for one in view.backups[row.backup].parts if one.snapshot}
-        for name in (one for one in row.empties if row.source_of(one) in saved):
+    for row in (
+        restore for restore in failed if restore.imports and restore.backup in view.backups
+    ):
+        saved = {part.name for part in view.backups[row.backup].parts if part.snapshot}
+        for name in (empty for empty in row.empties if row.source_of(empty) in saved):
             what = f"{row.sources[name]} --into {name}" if name in row.sources else name
             yield f"`meshswarm backup restore {what} --at {row.backup}` restores its saved files"
 

@@ -36,7 +36,7 @@ async def run(
     key, seen = outcome.effects[0][0], set[Part]()
     async with aclosing(views_from(client, outcome.index, Table.BACKUPS)) as views:
         while (row := (await anext(views)).backups.get(key)) is not None:
-            for part in (one for one in row.parts if one not in seen and one.snapshot):
+            for part in (part for part in row.parts if part not in seen and part.snapshot):
                 for notice in _notices(part):
                     tell(notice)
             seen.update(row.parts)
@@ -80,7 +80,7 @@ def _notices(part: Part) -> list[Notice]:
 def check_whole(backup: Backup) -> None:
     """Raise an error that names the missing parts of the backup, if there are any."""
     if backup.failures:
-        has_some = any(one.snapshot for one in backup.parts)
+        has_some = any(part.snapshot for part in backup.parts)
         raise MeshswarmError(
             f"the backup {backup.id} {'is partial' if has_some else 'has failed'}",
             details=backup.failures[:20],

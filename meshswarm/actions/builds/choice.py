@@ -86,7 +86,9 @@ async def chosen_builds(
     builds = builds_for(loaded, only)
     wanted = wanted_builds(view, evolve(loaded, builds=builds), rebuild, tell)
     kept = [build for build in builds if build not in wanted and rebuild is None]
-    for image in dict.fromkeys(one.image for one in await changed_builds(view, loaded, kept, tell)):
+    for image in dict.fromkeys(
+        build.image for build in await changed_builds(view, loaded, kept, tell)
+    ):
         tell(
             warning(
                 f"the sources of {image} have changed since it was built for {loaded.spec.name}, "
@@ -126,12 +128,12 @@ def nodes_for(view: View, spec: StackSpec, names: Collection[str]) -> list[Node]
     """Return the nodes on which the constraints allow a task with one of these images."""
     images = set(map(familiar, names))
     services = (*spec.services, *(job.service for job in spec.jobs))
-    tasks = [one.task for one in services if familiar(one.task.image or "") in images]
+    tasks = [service.task for service in services if familiar(service.task.image or "") in images]
     return [
         node
         for node in view.nodes.values()
         if RuntimeKind.DOCKER in node.description.runtimes
-        and any(all(holds(one, node) for one in task.constraints) for task in tasks)
+        and any(all(holds(constraint, node) for constraint in task.constraints) for task in tasks)
     ]
 
 

@@ -66,7 +66,9 @@ class Ignored:
     def may_keep_below(self, folder: str) -> bool:
         """Return whether an exception may match something inside an ignored folder."""
         folder += "/"
-        return any(one.startswith(folder) or folder.startswith(one) for one in self._exceptions)
+        return any(
+            error.startswith(folder) or folder.startswith(error) for error in self._exceptions
+        )
 
 
 def _translated(found: re.Match[str]) -> str:
@@ -130,16 +132,16 @@ def pack(build: Build, text: str, into: IO[bytes], most_bytes: int | None = None
 def used_paths(build: Build, text: str) -> list[str]:
     """Return the paths of the context that the Dockerfile `text` reads. Raises `OSError`."""
     root, ignored, patterns = Path(build.folder).resolve(), _ignored(build), copied_by(text)
-    found = [one for pattern in patterns if pattern != "." for one in _matches(root, pattern)]
+    found = [match for pattern in patterns if pattern != "." for match in _matches(root, pattern)]
     # A builder follows a link that an instruction names, to any place in the context.
-    if "." in patterns or "**" in "".join(patterns) or any(one.is_symlink() for one in found):
+    if "." in patterns or "**" in "".join(patterns) or any(path.is_symlink() for path in found):
         return list(_paths(root, "", ignored))
     paths = set()
-    for one in found:
-        path = one.relative_to(root).as_posix()
+    for other in found:
+        path = other.relative_to(root).as_posix()
         if path not in ignored:
             paths.add(path)
-        if one.is_dir() and (path not in ignored or ignored.may_keep_below(path)):
+        if other.is_dir() and (path not in ignored or ignored.may_keep_below(path)):
             paths.update(_paths(root, f"{path}/", ignored))
     return sorted(paths)
 
@@ -153,12 +155,12 @@ def exposed_paths(build: Build) -> list[str]:
 def _matches(folder: Path, pattern: str) -> Iterator[Path]:
     """Yield the matches of a pattern, and the links on its way. A link may leave the context."""
     first, _, rest = pattern.partition("/")
-    for one in folder.iterdir():
-        if fnmatchcase(one.name, first):
-            if not rest or one.is_symlink():
-                yield one
-            elif one.is_dir() and os.access(one, os.R_OK):
-                yield from _matches(one, rest)
+    for path in folder.iterdir():
+        if fnmatchcase(path.name, first):
+            if not rest or path.is_symlink():
+                yield path
+            elif path.is_dir() and os.access(path, os.R_OK):
+                yield from _matches(path, rest)
 
 
 def _path_of(build: Build) -> Path:
@@ -187,7 +189,7 @@ def _ignored(build: Build) -> Ignored:
 def _paths(root: Path, prefix: str, ignored: Ignored) -> Iterator[str]:
     """Yield the paths to send, each folder before its content."""
     with os.scandir(root / prefix) as found:
-        entries = sorted((prefix + one.name, one.is_dir(follow_symlinks=False)) for one in found)
+        entries = sorted((prefix + path.name, path.is_dir(follow_symlinks=False)) for path in found)
     for path, is_folder in entries:
         if path not in ignored:
             yield path

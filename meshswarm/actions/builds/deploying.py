@@ -78,7 +78,7 @@ async def build_and_push(
             platform = platform_for(build, set(map(platform_of, nodes)), builder.platform)
             image_id = await _built(builder, build, platform, tell)
             actual = f"{platform or builder.platform}/"
-            fitting = [one.id for one in nodes if actual.startswith(f"{platform_of(one)}/")]
+            fitting = [other.id for other in nodes if actual.startswith(f"{platform_of(other)}/")]
             result = (image_id, fitting or None, sources)
             built |= dict.fromkeys(map(familiar, build.recipe.names), result)
         names = dict.fromkeys(familiar(name) for build in wanted for name in build.recipe.names)
@@ -116,7 +116,7 @@ async def _built(builder: OnClient | OnNode, build: Build, platform: str, tell: 
             f"building {names} on {builder.place}" + (f", for {platform}" if platform else ""),
         )
     )
-    if others := [one for one in build.platforms if one != platform]:
+    if others := [other for other in build.platforms if other != platform]:
         tell(note(f"an image of the cluster has one platform; not built for {listed(others)}"))
     try:
         chosen = evolve(build, recipe=evolve(build.recipe, platform=platform))

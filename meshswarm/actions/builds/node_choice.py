@@ -37,10 +37,10 @@ def choose_builder(view: View, spec: StackSpec, builds: Sequence[Build]) -> Node
     :raises Unavailable: if no ready node has an engine, free space and the platform of an image.
     """
     groups = view.volume_sets.values()
-    with_data = {one.node_id for one in view.held_volumes.values()} | {
-        one.primary for one in groups
+    with_data = {held.node_id for held in view.held_volumes.values()} | {
+        group.primary for group in groups
     }
-    with_copy = {copy.node_id for one in groups for copy in one.standbys}
+    with_copy = {copy.node_id for group in groups for copy in group.standbys}
 
     def fitting(node: Node) -> int:
         return sum(fits(view, spec, build, platform_of(node)) for build in builds)
@@ -57,7 +57,8 @@ def choose_builder(view: View, spec: StackSpec, builds: Sequence[Build]) -> Node
     ]
     if not able:
         raise Unavailable(
-            f"no node can build {listed([one.image for one in builds])}: that needs a ready node "
+            f"no node can build {listed([build.image for build in builds])}: "
+            "that needs a ready node "
             "with Docker, free disk space and the image's platform",
             hint="meshswarm node ls",
         )

@@ -56,7 +56,7 @@ def _by_name(builds: Sequence[Build]) -> Mapping[str, Build]:
     essences = [(_essence(build), build) for build in builds]
     for essence, build in essences:
         alike = [other for its, other in essences if its == essence]
-        names = tuple(dict.fromkeys(name for one in alike for name in one.recipe.names))
+        names = tuple(dict.fromkeys(name for build in alike for name in build.recipe.names))
         shared = evolve(alike[0], recipe=evolve(build.recipe, names=names))
         for name in names:
             if (other := found.setdefault(familiar(name), shared)) != shared:
@@ -75,7 +75,7 @@ def _essence(build: Build) -> Build:
 
 
 def _service_contexts(build: Build, every: Sequence[Build]) -> dict[str, Build]:
-    known = {_SERVICE + one.service: one for one in every}
+    known = {_SERVICE + other.service: other for other in every}
     for source in build.contexts.values():
         if source.startswith(_SERVICE) and source not in known:
             raise Invalid(

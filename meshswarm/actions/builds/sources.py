@@ -26,7 +26,7 @@ def sources_of(build: Build, every: Sequence[Build]) -> str:
 
     :raises Invalid: if a source cannot be read.
     """
-    parts = [_own_sources(one) for one in in_order([build], every, dockerfile_of)]
+    parts = [_own_sources(other) for other in in_order([build], every, dockerfile_of)]
     return f"sha256:{_digest(parts)}"
 
 
@@ -46,15 +46,15 @@ def _files(build: Build, paths: Iterable[str]) -> str:
     root, now_s = build.folder, time.time_ns() / 1e9
     found = {path: os.lstat(f"{root}/{path}") for path in paths}
     stamp = _digest(
-        [(path, one.st_ino, one.st_size, one.st_ctime_ns) for path, one in found.items()]
+        [(path, info.st_ino, info.st_size, info.st_ctime_ns) for path, info in found.items()]
     )
     record = state_home() / "build-sources" / _digest([root, build.service])
     with contextlib.suppress(OSError):  # without the record, the files are read
         known_stamp, _, known = record.read_text(errors="replace").partition(" ")
         if known_stamp == stamp and len(known) == len(stamp):
             return known
-    digest = _digest([(path, _content(Path(root, path), one)) for path, one in found.items()])
-    if all(one.st_ctime < now_s - SETTLED_S for one in found.values()):
+    digest = _digest([(path, _content(Path(root, path), info)) for path, info in found.items()])
+    if all(info.st_ctime < now_s - SETTLED_S for info in found.values()):
         with contextlib.suppress(OSError):
             record.parent.mkdir(parents=True, exist_ok=True)
             record.write_text(f"{stamp} {digest}")

@@ -54,7 +54,7 @@ def warn_of_ports(
     if not names:
         return []
     known = port_warnings(view, (spec for spec in present if spec.name in names))
-    found = [one for one in port_warnings(view, specs) if one not in known]
+    found = [warning for warning in port_warnings(view, specs) if warning not in known]
     _warn_of_first(found, _SAME_PORT, tell)
     closed = {(spec.name, port) for spec in present for port in private_ports(spec.task)}
     for spec in specs:
@@ -73,15 +73,15 @@ def _about_private(spec: ServiceSpec, port: Port) -> str:
 def warn_of_names(view: View, stack: str, known: Sequence[str] = (), *, tell: Tell) -> None:
     """Warn of what keeps traffic from the stack's services, except for the `known` warnings."""
     specs = [service.spec for service in view.services_of(stack)]
-    of_nodes = [one for one in node_warnings(view, specs) if one not in known]
+    of_nodes = [warning for warning in node_warnings(view, specs) if warning not in known]
     _warn_of_first(of_nodes, "problems of nodes are in `meshswarm node ls`", tell)
-    of_ports = [one for one in port_warnings(view, specs) if one not in known]
+    of_ports = [warning for warning in port_warnings(view, specs) if warning not in known]
     _warn_of_first(of_ports, _SAME_PORT, tell)
-    found = [one for one in far_apart(view, stack) if one not in known]
+    found = [warning for warning in far_apart(view, stack) if warning not in known]
     pairs = [pair for pair in pairs_apart(view, stack) if pair.text in found]
     if len(pairs) > 1:
         texts = {pair.text for pair in pairs}
-        found = [in_one_line(stack, pairs), *(one for one in found if one not in texts)]
+        found = [in_one_line(stack, pairs), *(path for path in found if path not in texts)]
     _warn_of_first(found, "services lack their external networks", tell)
     _warn_of_first(resolver_warnings(view, specs), "services set `ndots`", tell)
     warn_of_apart(view, stack, tell)
@@ -117,7 +117,9 @@ def warn_of_full_standbys(before: View, foreseen: View, *, tell: Tell) -> None:
 def _lack_on_standbys(view: View, row: VolumeGroup) -> str:
     """Return what the group's standbys lack for a takeover. A synchronous copy alone counts."""
     nodes = [row.stream.sync] if row.stream.sync else [x.node_id for x in takers_of(view, row)]
-    return lack_everywhere(lack_after_loss(view, row, one) for one in nodes if one in view.nodes)
+    return lack_everywhere(
+        lack_after_loss(view, row, node_id) for node_id in nodes if node_id in view.nodes
+    )
 
 
 def _slot_name(view: View, task: Task) -> str:

@@ -64,7 +64,7 @@ def groups_with(
 ) -> list[ColocatedGroup]:
     """Return the groups that these specs will be in, once the services in `gone` are removed."""
     names = {spec.name for spec in specs}
-    others = (one for one in specs_in(view) if one.name not in names and one.name not in gone)
+    others = (spec for spec in specs_in(view) if spec.name not in names and spec.name not in gone)
     groups = groups_of([*others, *specs], view.networks.keys())
     return [group for group in groups if not names.isdisjoint(group.names)]
 
@@ -91,7 +91,7 @@ def check_colocation(
         present = groups_in(view).get(group.names[0])
         is_known = present is not None and {*group.names} <= {*present.names}
         if not against:
-            is_joint = all(one.standby and one.standby.is_joint for one in group.members)
+            is_joint = all(member.standby and member.standby.is_joint for member in group.members)
             if (is_whole or not is_known) and not is_joint:  # the verdict speaks of a joint group
                 tell(note(f"{who} are kept on one node, since they {group.reasons()}"))
             continue
@@ -99,7 +99,7 @@ def check_colocation(
         if present is None or not is_known or (is_whole and not _against(view, present)):
             raise Conflict(text, hint=f"let them share a node; or, {_KEEP_APART}")
         tell(warning(f"{text}; {_KEEP_APART}"))
-    if bound := [said for one in specs if (said := _bound(view, one, is_whole=is_whole))]:
+    if bound := [said for spec in specs if (said := _bound(view, spec, is_whole=is_whole))]:
         tell(note(f"paths of the host bind {listed(bound, most=MOST_NAMED)}; {_SHARED}"))
     warn(tell, [*_split_paths(specs), *_split_volumes(view, specs), *_engine_users(specs)])
     warn(tell, _paths_of_other_stacks(view, specs))
@@ -130,7 +130,7 @@ def warn_of_apart(view: View, stack: str, tell: Tell) -> None:
     """Warn of services that must share a node, but still run where they ran before."""
     for group in all_groups(view):
         nodes = {task.node_id for task in tasks_in(view, group) if task.is_live and task.node_id}
-        is_own = any(one.stack == stack for one in group.members)
+        is_own = any(member.stack == stack for member in group.members)
         if is_own and len(nodes) > 1 and has_several_hosts(view) and not _against(view, group):
             names = " ".join(name for name in group.names if name in view.service_ids)
             tell(
@@ -151,7 +151,7 @@ def has_several_hosts(view: View) -> bool:
 def _against(view: View, group: ColocatedGroup) -> str:
     """Return why the group cannot run on one node; "" if it can, or if a member fits no node."""
     nodes, data = view.servers(), data_of(view, group)
-    if not all(any(map(suits(one.task) or bool, nodes)) for one in group.members):
+    if not all(any(map(suits(member.task) or bool, nodes)) for member in group.members):
         return ""
     if against := obstacle(group, nodes):
         return against
@@ -159,8 +159,8 @@ def _against(view: View, group: ColocatedGroup) -> str:
     places = "; ".join(
         f"{listed(names)} on {_names(view, [on])}" for on, names in sorted(named.items())
     )
-    joint = (one for one in group.members if one.standby and one.standby.is_joint)
-    movable = {*groups_by_volume(view), *(name for one in joint for name in volumes_in(one, 1))}
+    joint = (member for member in group.members if member.standby and member.standby.is_joint)
+    movable = {*groups_by_volume(view), *(name for spec in joint for name in volumes_in(spec, 1))}
     if len(named) > 1 and not all(name in movable for on in named for name in named[on]):
         return f"their data is on several nodes ({places})"
     if any(on in view.nodes and not suits_all(group)(view.nodes[on]) for on in named):
@@ -187,7 +187,7 @@ def _split_paths(specs: Sequence[ServiceSpec]) -> Iterator[str]:
     """Yield a sentence for each service whose replicas would write one path on several hosts."""
     colocated = {name for group in groups_of(specs) for name in group.names}
     for spec in specs:
-        paths = [one for one in _binding(spec) if "{{" not in one]
+        paths = [reason for reason in _binding(spec) if "{{" not in reason]
         if paths and spec.replicas > 1 and spec.name not in colocated:
             yield (
                 f"{spec.name} has {spec.replicas} replicas that write to {listed(paths, most=3)}, "
@@ -203,11 +203,13 @@ def _paths_of_other_stacks(view: View, specs: Sequence[ServiceSpec]) -> Iterator
     stacks often use the same path.
     """
     writers = [(other, path) for other in specs_in(view) for path in _binding(other)]
-    for spec in (one for one in specs if any(map(path_of, one.task.mounts))):
+    for spec in (service for service in specs if any(map(path_of, service.task.mounts))):
         if spec.mode.is_global or spec.task.constraints or spec.task.placement.affinities:
             continue
         seen = (
-            (one, path) for one, path in writers if one.stack != spec.stack and _sees(spec, path)
+            (service, path)
+            for service, path in writers
+            if service.stack != spec.stack and _sees(spec, path)
         )
         for other, path in sorted(seen, key=lambda pair: (pair[0].name, pair[1]))[:1]:
             yield (
@@ -227,9 +229,9 @@ def _sees(spec: ServiceSpec, data: str) -> bool:
 
 def _split_volumes(view: View, specs: Sequence[ServiceSpec]) -> Iterator[str]:
     """Yield a sentence for two services with one volume whose constraints keep them apart."""
-    pinned = [one for one in specs if one.task.constraints and not one.mode.is_global]
-    for pair in combinations([one for one in pinned if volumes_of(one.task)], 2):
-        first, second = (volumes_of(one.task).keys() for one in pair)
+    pinned = [spec for spec in specs if spec.task.constraints and not spec.mode.is_global]
+    for pair in combinations([spec for spec in pinned if volumes_of(spec.task)], 2):
+        first, second = (volumes_of(spec.task).keys() for spec in pair)
         both = sorted(name for name in first & second if "{{" not in name)
         if both and (against := _against(view, ColocatedGroup(members=pair, colocations=()))):
             yield (
@@ -241,7 +243,7 @@ def _split_volumes(view: View, specs: Sequence[ServiceSpec]) -> Iterator[str]:
 def _engine_users(specs: Sequence[ServiceSpec]) -> Iterator[str]:
     """Yield a sentence for each service that looks at the containers of one host only."""
     for spec in specs:
-        path = next((one for one in map(path_of, spec.task.mounts) if one in _OF_ENGINE), None)
+        path = next((path for path in map(path_of, spec.task.mounts) if path in _OF_ENGINE), None)
         if path is not None and not spec.mode.is_global:
             key = spec.name.removeprefix(f"{spec.stack}_")
             yield (
@@ -253,4 +255,4 @@ def _engine_users(specs: Sequence[ServiceSpec]) -> Iterator[str]:
 
 
 def _names(view: View, nodes: Collection[NodeId]) -> str:
-    return listed(sorted(node_name(view, one) or one for one in nodes), most=MOST_NAMED)
+    return listed(sorted(node_name(view, node_id) or node_id for node_id in nodes), most=MOST_NAMED)

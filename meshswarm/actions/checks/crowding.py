@@ -34,8 +34,10 @@ async def warn_of_crowding(client: Client, before: View, stack: StackSpec, tell:
 def _may_crowd(view: View, stack: StackSpec) -> bool:
     """Return whether tasks with needs will start in a small cluster with standbys or priorities."""
     started = effect_of(view, stack.services, stack.name).started
-    specs = {x.name: x for x in (*(one.spec for one in view.services.values()), *stack.services)}
-    has_ranks = len({one.priority for one in specs.values()}) > 1
-    is_small = sum(one.replicas for one in specs.values()) <= MOST_REPLICAS
-    has_needs = any(takes_capacity(one.task) for one in started)
+    specs = {
+        x.name: x for x in (*(service.spec for service in view.services.values()), *stack.services)
+    }
+    has_ranks = len({spec.priority for spec in specs.values()}) > 1
+    is_small = sum(spec.replicas for spec in specs.values()) <= MOST_REPLICAS
+    has_needs = any(takes_capacity(spec.task) for spec in started)
     return has_needs and is_small and (has_ranks or bool(view.volume_sets))

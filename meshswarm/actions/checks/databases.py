@@ -48,10 +48,12 @@ async def check_databases(
     Return the services that would ignore a new login.
     A node may pull an image for `pull_s` seconds. Without the image, its tag gives the version.
     """
-    known = [(one, startup) for one in specs if (startup := startup_of(one.task))]
+    known = [(service, startup) for service in specs if (startup := startup_of(service.task))]
     if not known:
         return set()
-    has_files = any(name.endswith("_FILE") for one, _ in known for name in one.task.environment)
+    has_files = any(
+        name.endswith("_FILE") for service, _ in known for name in service.task.environment
+    )
     files = (Table.CONFIGS, Table.SECRETS, Table.KEPT_FILES) if has_files else ()
     view = await client.read(Table.SERVICES, Table.HELD_VOLUMES, Table.STACK_REVISIONS, *files)
     found: list[_Harm] = []
@@ -59,18 +61,18 @@ async def check_databases(
     for spec, startup in known:
         present = view.service_named(spec.name)
         accepted = present and databases.database_use(view, present.spec.task)
-        for held in (one for one in view.held_volumes.values() if one.service == spec.name):
+        for held in (row for row in view.held_volumes.values() if row.service == spec.name):
             change = _Change(
                 client, view, spec, startup, held, contents or {}, pull_s, notes.append
             )
             if held.database and (not accepted or await change.harms(accepted)):
                 found += await change.harms(held.database)
-    if (said := list(dict.fromkeys(one.text for one in found))) and not is_accepted:
+    if (said := list(dict.fromkeys(harm.text for harm in found))) and not is_accepted:
         raise Conflict(HARMS_DATABASE, details=said, hint=hint)
     for event in dict.fromkeys(notes):
         tell(event)
     warn(tell, said)
-    return {one.service for one in found if one.is_login}
+    return {harm.service for harm in found if harm.is_login}
 
 
 async def upgraded_for_good(
@@ -128,10 +130,10 @@ class _Change:
         if new is None or new.marks.keys() != old.marks.keys():  # it is another program now
             return []
         ignored = [
-            one.name
-            for one in self.startup.logins
-            if (value := databases.value_of(self.spec.task, one.variables))
-            and await self._differs(value, old.marks[one.name])
+            login.name
+            for login in self.startup.logins
+            if (value := databases.value_of(self.spec.task, login.variables))
+            and await self._differs(value, old.marks[login.name])
         ]
         if not ignored and evolve(new, marks=old.marks) == old:
             return []
@@ -190,10 +192,10 @@ class _Change:
         name, startup = self.spec.name, self.startup
         root, folder, unnamed = self._place(old, before)
         new_root, new_folder, gets_unnamed = self._place(new, after)
-        kept = (one for one in places_of(self.held) if is_within(root, one))
+        kept = (place for place in places_of(self.held) if is_within(root, place))
         if not any(kept) and not (unnamed and unnamed_home(self.view, self.held)):
             return  # the data is gone
-        mounted = (name_for(one, name, self.held.slot) for one in new.mounts.values())
+        mounted = (name_for(mount, name, self.held.slot) for mount in new.mounts.values())
         is_missed = gets_unnamed and (unnamed or root in mounted)
         if folder != new_folder and root != new_root and not is_missed:
             return  # the user has chosen another volume
@@ -221,7 +223,9 @@ class _Change:
     def _place(self, use: DatabaseUse, release: Release) -> tuple[str, str, bool]:
         """Return the volume or host path with the data, its folder, and whether it is unnamed."""
         mounts = {**dict.fromkeys(release.volumes, ""), **use.mounts}
-        target = max((one for one in mounts if is_within(release.path, one)), key=len, default="/")
+        target = max(
+            (mount for mount in mounts if is_within(release.path, mount)), key=len, default="/"
+        )
         given = given_name(self.spec.name, target, self.held.slot)
         root = name_for(mounts.get(target) or given, self.spec.name, self.held.slot)
         folder = posixpath.normpath(f"{root}/{posixpath.relpath(release.path, target)}")

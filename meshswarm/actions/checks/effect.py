@@ -47,7 +47,9 @@ def effect_of(view: View, specs: Sequence[ServiceSpec], stack: str | None = None
     names = {spec.name for spec in specs}
     old = {x.name: x for x in specs_in(view) if x.name in names or (stack and x.stack == stack)}
     removed = sorted(old.keys() - names)
-    started = [one for one in specs if not _is_off(one) and _gets_tasks(one, old.get(one.name))]
+    started = [
+        spec for spec in specs if not _is_off(spec) and _gets_tasks(spec, old.get(spec.name))
+    ]
     left = [text for spec in specs for text in data_left_behind(view, spec)]
     left += (x for spec in specs if spec.name in old for x in _dropped(view, old[spec.name], spec))
     return Effect(
@@ -77,7 +79,7 @@ def unnamed_deleted(
     for group in groups_with(view, started, removed) if rows else ():
         homes = data_of(view, group)
         named = {on for on, names in homes.items() if names[0] not in view.held_volumes}
-        for row in (one for one in rows if one.service in group.names):
+        for row in (row for row in rows if row.service in group.names):
             if {*(named or homes)} - {row.node_id}:
                 yield (
                     f"{row.key} runs apart from its co-located services; if its next task "
@@ -95,8 +97,8 @@ def _gets_tasks(spec: ServiceSpec, old: ServiceSpec | None) -> bool:
 
 def _dropped(view: View, old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
     """Yield a sentence for each mount with data that the new spec drops without a replacement."""
-    kept = {one.target for one in new.task.mounts if one.kind is not MountKind.TMPFS}
-    for mount in (one for one in old.task.mounts if one.target not in kept):
+    kept = {mount.target for mount in new.task.mounts if mount.kind is not MountKind.TMPFS}
+    for mount in (mount for mount in old.task.mounts if mount.target not in kept):
         alone = evolve(old, task=evolve(old.task, mounts=(mount,)))
         if places := _with_data(view, set(_written(alone))):
             yield f"{new.name} no longer has the data in {_named(places)} at {mount.target}"
@@ -108,7 +110,7 @@ def _exchanged(view: View, old: Sequence[ServiceSpec], new: Sequence[ServiceSpec
     This finds a volume that is renamed together with its service or its target, and the return to
     a volume with older data.
     """
-    before, after = ({one for spec in specs for one in _written(spec)} for specs in (old, new))
+    before, after = ({place for spec in specs for place in _written(spec)} for specs in (old, new))
     left, taken = _with_data(view, before) - _with_data(view, after), after - before
     if left and taken:
         yield f"the stack leaves the data in {_named(left)} behind, and uses {_named(taken)}"
@@ -132,7 +134,7 @@ def _with_data(view: View, places: set[Place]) -> set[Place]:
 
 
 def _named(places: set[Place]) -> str:
-    return listed(sorted("/".join(filter(None, one)) for one in places), most=5)
+    return listed(sorted("/".join(filter(None, place)) for place in places), most=5)
 
 
 def volume_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
@@ -151,7 +153,11 @@ def data_left_behind(view: View, spec: ServiceSpec) -> Iterator[str]:
     if present is None:
         return
     own = {*volumes_of(present.spec.task), *data_paths(present.spec)}
-    before = {one.target: _name_of(one) for one in present.spec.task.mounts if _name_of(one) in own}
+    before = {
+        mount.target: _name_of(mount)
+        for mount in present.spec.task.mounts
+        if _name_of(mount) in own
+    }
     for mount in spec.task.mounts:
         old, new = before.get(mount.target), _name_of(mount)
         if old is None or old == new or not _is_new(view, mount, spec):
@@ -202,5 +208,9 @@ def written_together(spec: ServiceSpec) -> list[str]:
     """Return the volumes to which several replicas of the service would write on one node."""
     if spec.mode.is_global or spec.replicas < 2:
         return []
-    written = {one.source for one in spec.task.mounts if not one.read_only}
-    return [one for one in volumes_of(spec.task) if one in written and not differs_by_task(one)]
+    written = {mount.source for mount in spec.task.mounts if not mount.read_only}
+    return [
+        volume
+        for volume in volumes_of(spec.task)
+        if volume in written and not differs_by_task(volume)
+    ]

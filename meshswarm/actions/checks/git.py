@@ -24,7 +24,7 @@ def check_by_hand(view: View, changes: Iterable[Command], tell: Tell) -> None:
 
 def notes_by_hand(view: View, changes: Iterable[Command]) -> Iterator[str]:
     """Yield one note for each changed stack that follows git. Raises like `refuse_removal`."""
-    by_stack = {_stack_of(view, one): one for one in changes} if view.git_stacks else {}
+    by_stack = {_stack_of(view, change): change for change in changes} if view.git_stacks else {}
     for stack, command in by_stack.items():
         if row := view.git_stacks.get(stack or ""):
             if isinstance(command, commands.RemoveStack):
@@ -78,9 +78,13 @@ def _stack_of(view: View, command: Command) -> str | None:
         case commands.ScaleService() | commands.RemoveService() | commands.RollBackService():
             return view.services[command.service_id].spec.stack
         case commands.PutConfig(name=name):
-            return next((one.name for one in view.stacks.values() if name in one.configs), None)
+            return next(
+                (stack.name for stack in view.stacks.values() if name in stack.configs), None
+            )
         case commands.PutSecret(name=name):
-            return next((one.name for one in view.stacks.values() if name in one.secrets), None)
+            return next(
+                (stack.name for stack in view.stacks.values() if name in stack.secrets), None
+            )
         case RemoveJob():
             return view.jobs[command.job_id].spec.stack
     return None

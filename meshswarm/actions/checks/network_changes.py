@@ -75,11 +75,11 @@ def refuse_stuck(view: View, stack: StackSpec, *, is_whole: bool = True) -> None
     """
     by_network, across = users_by_network(view), _changes_across_hosts(view, stack)
     own = view.services_of(stack.name) if is_whole else ()
-    replaced = {spec.name for spec in (*stack.services, *(one.spec for one in own))}
+    replaced = {spec.name for spec in (*stack.services, *(service.spec for service in own))}
     for use in _encrypted(stack):
         _refuse_plain_text(view, replaced, use, by_network.get(use.name, ()))
     for name, changes in exclusive_changes(view, stack).items():
-        users = [one for one, _ in by_network[name]]
+        users = [service for service, _ in by_network[name]]
         if any(
             name in across or _stays_used(view, stack, replaced, users, node)
             for node in _nodes(view, users)
@@ -87,14 +87,14 @@ def refuse_stuck(view: View, stack: StackSpec, *, is_whole: bool = True) -> None
             other = "`name`" if name in across else "`subnet` or `name`"
             raise Conflict(
                 f"the network {name} cannot change while its services run: {changes}",
-                details=[f"in it: {', '.join(one.spec.name for one in users)}"],
+                details=[f"in it: {', '.join(user.spec.name for user in users)}"],
                 hint=f"give it another {other}; or stop its services with "
                 f"`{stop_command(by_network[name])}`, deploy, and scale them again",
             )
 
 
 def _nodes(view: View, services: Iterable[Service]) -> set[NodeId]:
-    tasks = (task for one in services for task in view.tasks_of(one.id))
+    tasks = (task for service in services for task in view.tasks_of(service.id))
     return {task.node_id for task in tasks if task.is_live and task.node_id is not None}
 
 
@@ -105,7 +105,7 @@ def _encrypted(stack: StackSpec) -> list[NetworkUse]:
 def _refuse_plain_text(view: View, replaced: set[str], use: NetworkUse, users: Users) -> None:
     """Raise `Conflict` unless the network can span hosts with WireGuard between all its tasks."""
     overlay, row = Overlay(view), view.networks.get(use.name)
-    foreign = [one for one, _ in users if one.spec.name not in replaced]
+    foreign = [service for service, _ in users if service.spec.name not in replaced]
     if use.why_local:
         why, helps = f"`{use.why_local}` keeps it within each host", f"remove `{use.why_local}`"
     elif overlay.is_on_one_host:
@@ -115,11 +115,13 @@ def _refuse_plain_text(view: View, replaced: set[str], use: NetworkUse, users: U
         helps = "install wireguard-tools on hosts with Linux 5.6 or later, and restart their nodes"
     elif (row is None or not overlay.wired) and (why := overlay.why_no_new_network()):
         helps = "see `meshswarm help networks`"
-    elif row is None and _nodes(view, (one for one, _ in users)):
+    elif row is None and _nodes(view, (service for service, _ in users)):
         why = "its tasks run in networks of their own hosts"
         helps = f"stop them first with `{stop_command(users)}`"
     elif (
-        row and not row.encrypted and _nodes(view, foreign) - {one.id for one in overlay.encrypting}
+        row
+        and not row.encrypted
+        and _nodes(view, foreign) - {node.id for node in overlay.encrypting}
     ):
         why = "other stacks use it on nodes without WireGuard"
         helps = "install wireguard-tools where `meshswarm node ls` shows plain text"
@@ -137,8 +139,10 @@ def _stays_used(
     """Return whether containers on the node stay in the network while others are replaced."""
     wanted = {spec.name: spec for spec in stack.services}
     counts = {
-        one.spec.name: sum(task.is_live and task.node_id == node for task in view.tasks_of(one.id))
-        for one in users
+        user.spec.name: sum(
+            task.is_live and task.node_id == node for task in view.tasks_of(user.id)
+        )
+        for user in users
     }
     here = {name for name, count in counts.items() if count}
     renewed = {name: wanted[name] for name in here if name in wanted}
@@ -152,8 +156,8 @@ def _stays_used(
             for name, spec in renewed.items()
         )
         or any(
-            one in _needed_by(other, wanted) or other in _needed_by(one, wanted)
-            for one, other in combinations(renewed, 2)
+            first in _needed_by(other, wanted) or other in _needed_by(first, wanted)
+            for first, other in combinations(renewed, 2)
         )
     )
 
@@ -172,12 +176,14 @@ def _needed_by(name: str, specs: dict[str, ServiceSpec]) -> set[str]:
 
 def _overlap(old: NetworkUse, new: NetworkUse) -> bool:
     pairs = product(_ranges(old), _ranges(new))
-    return any(one.version == other.version and one.overlaps(other) for one, other in pairs)
+    return any(
+        subnet.version == other.version and subnet.overlaps(other) for subnet, other in pairs
+    )
 
 
 def _ranges(use: NetworkUse) -> list[ipaddress.IPv4Network | ipaddress.IPv6Network]:
-    ranges = (one.get("subnet") for one in use.ipam.get("config", ()))
-    return [ipaddress.ip_network(one, strict=False) for one in ranges if one]
+    ranges = (given.get("subnet") for given in use.ipam.get("config", ()))
+    return [ipaddress.ip_network(subnet, strict=False) for subnet in ranges if subnet]
 
 
 def _changes(old: NetworkUse, new: NetworkUse) -> list[str]:

@@ -54,7 +54,7 @@ def far_apart(view: View, stack: str) -> list[str]:
     """Return warnings about services of the stack that cannot reach other services or their
     networks."""
     services = sorted(view.services_of(stack), key=lambda service: service.spec.name)
-    makers = [said for one in services for said in _far_from_maker(view, one)]
+    makers = [said for service in services for said in _far_from_maker(view, service)]
     return [pair.text for pair in pairs_apart(view, stack)] + makers
 
 
@@ -68,19 +68,23 @@ def pairs_apart(view: View, stack: str) -> list[Apart]:
     found = []
     for pair in combinations(services, 2):
         shared = _networks(pair[0]) & _networks(pair[1])
-        if not shared or {one.spec.name for one in pair} <= only_called:
+        if not shared or {service.spec.name for service in pair} <= only_called:
             continue
-        for one, other in _calls(*pair):
-            alone, there = _alone(places[one.id], places[other.id]), _nodes(places[other.id])
+        for other_service, other in _calls(*pair):
+            alone, there = (
+                _alone(places[other_service.id], places[other.id]),
+                _nodes(places[other.id]),
+            )
             if alone and there:
                 network = min(shared, key=lambda name: (name not in view.networks, name))
                 reason = _reason(view, overlay, network, users[network], pair)
                 target = _short_name(other.spec)
                 text = (
-                    f"{one.spec.name} on {in_words(alone)} cannot reach {target} on "
-                    f"{in_words(there)}: {reason}. {_advice(one.spec, other.spec, target)}"
+                    f"{other_service.spec.name} on {in_words(alone)} cannot reach {target} on "
+                    f"{in_words(there)}: {reason}. "
+                    f"{_advice(other_service.spec, other.spec, target)}"
                 )
-                caller = _short_name(one.spec)
+                caller = _short_name(other_service.spec)
                 found.append(Apart(caller=caller, called=target, reason=reason, text=text))
                 break
     return found
@@ -95,7 +99,7 @@ def _reason(
     for service, use in users:
         if use.why_local and service in services:
             return f"`{use.why_local}` keeps {service.spec.name} within its host; remove that"
-    tasks = [pair for one in services for pair in _placed(view, one)]
+    tasks = [pair for service in services for pair in _placed(view, service)]
     lacking = [(task, node) for task, node in tasks if network not in task.addresses]
     if outside := {node.name for _, node in lacking if not node.is_wired}:
         return f"the overlay lacks {in_words(outside)}; `meshswarm node ls` says why"
@@ -112,7 +116,7 @@ def node_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
 
     Nodes with the same trouble share a sentence. A single node needs no overlay.
     """
-    if not any(one.task.networks or any(p.is_ingress for p in one.task.ports) for one in specs):
+    if not any(spec.task.networks or any(p.is_ingress for p in spec.task.ports) for spec in specs):
         return []
     overlay, names = Overlay(view), dict[str, list[str]]()
     is_alone = len(servers := view.servers()) == 1
@@ -153,7 +157,7 @@ def service_warnings(view: View, service: Service) -> list[str]:
 def in_one_line(stack: str, pairs: Sequence[Apart]) -> str:
     """Return one warning about several pairs, with the line that brings all services together."""
     called = Counter(pair.called for pair in pairs)
-    most, _ = min(called.items(), key=lambda one: (-one[1], one[0]))
+    most, _ = min(called.items(), key=lambda pair: (-pair[1], pair[0]))
     calls = [
         f"{in_words([pair.caller for pair in pairs if pair.called == name])} cannot reach {name}"
         for name in sorted(called, key=lambda name: (-called[name], name))
@@ -173,7 +177,7 @@ def _only_called(services: Collection[Service]) -> set[str]:
     These do not call each other.
     """
     needed = {wait.service for service in services for wait in service.spec.depends_on}
-    return {one.spec.name for one in services if not one.spec.depends_on} & needed
+    return {service.spec.name for service in services if not service.spec.depends_on} & needed
 
 
 def _short_name(spec: ServiceSpec) -> str:
@@ -186,12 +190,12 @@ def _far_from_maker(view: View, service: Service) -> Iterator[str]:
     spec, places = service.spec, _places_of(view, service)
     externals = [use.name for use in spec.task.networks if use.external]
     for name in externals if spec.replicas or spec.mode.is_global else ():
-        makers = [one for one in view.sorted_services() if _makes(one, name)]
+        makers = [other for other in view.sorted_services() if _makes(other, name)]
         there = {place for maker in makers for place in _places_of(view, maker)}
         overlay, alone = Overlay(view), _alone(places, there)
         is_everywhere = name in view.networks or overlay.is_on_one_host
         if there and (alone or not (places or is_everywhere)):
-            maker = next(one.spec for one in makers if _places_of(view, one))
+            maker = next(maker.spec for maker in makers if _places_of(view, maker))
             where = f" on {in_words(alone)}" if alone else ""
             reason = _reason(view, overlay, name, users_by_network(view)[name], [service, *makers])
             yield (

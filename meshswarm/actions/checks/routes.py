@@ -64,17 +64,17 @@ def with_entry(view: View, stack: StackSpec) -> StackSpec:
     stack = with_default_tls(view, stack)
     if ENTRY not in view.service_ids or any(map(is_own_proxy, stack.services)):
         return stack
-    services = (attached(one) if labels_of(one) else one for one in stack.services)
+    services = (attached(service) if labels_of(service) else service for service in stack.services)
     return evolve(stack, services=tuple(services))
 
 
 def left_outside(view: View) -> list[Service]:
     """Return the services whose labels are for the entry but that lack its network, by age."""
-    own = {one.spec.stack for one in view.services.values() if is_own_proxy(one.spec)}
+    own = {service.spec.stack for service in view.services.values() if is_own_proxy(service.spec)}
     return [
-        one
-        for one in sorted(view.sorted_services(), key=lambda one: one.created_at_ms)
-        if labels_of(one.spec) and lacks_network(one.spec) and one.spec.stack not in own
+        service
+        for service in sorted(view.sorted_services(), key=lambda service: service.created_at_ms)
+        if labels_of(service.spec) and lacks_network(service.spec) and service.spec.stack not in own
     ]
 
 
@@ -84,7 +84,7 @@ def check_routes(view: View, stack: StackSpec, tell: Tell) -> None:
         warn(tell, _of_autoscaling(view, spec))
     specs = _for_entry(stack.services)
     if specs and (settings := _entry_for(view, specs, tell)):
-        others = (one for one in view.services.values() if one.spec.stack != stack.name)
+        others = (service for service in view.services.values() if service.spec.stack != stack.name)
         faults, notes = _findings(settings, parts := _parts_after(others, specs))
         notes += (
             f"{source.name}: no router uses the middleware {name}, so it has no effect: "
@@ -101,7 +101,7 @@ def check_certificates(
     """Raise `Invalid` for a certificate that cannot work. `contents` has the stack's secrets."""
     if not _for_entry(stack.services):
         return
-    others = [one for one in view.services.values() if one.spec.stack != stack.name]
+    others = [service for service in view.services.values() if service.spec.stack != stack.name]
     own = wanting_routers(parts := _parts_after(others, stack.services), EntrySettings())
     foreign = wanting_routers(route(sources_of(others)), EntrySettings())
     faults = [
@@ -131,12 +131,14 @@ def check_certificates(
 
 def _with_two_certificates(parts: Sequence[Routed], foreign: Mapping[str, Router]) -> list[str]:
     """Return the hosts for which routes name different secrets. The entry would serve only one."""
-    sources = {host: {one.secrets} for host, one in foreign.items() if one.secrets}
+    sources = {host: {router.secrets} for host, router in foreign.items() if router.secrets}
     own = [router for part in parts for router in part.routers if router.secrets]
     for router in own:
         for host in router.certificates:
             sources.setdefault(host, set()).add(router.secrets)
-    return sorted({host for one in own for host in one.certificates if len(sources[host]) > 1})
+    return sorted(
+        {host for router in own for host in router.certificates if len(sources[host]) > 1}
+    )
 
 
 def check_routes_of(view: View, spec: ServiceSpec, tell: Tell) -> None:
@@ -147,13 +149,17 @@ def check_routes_of(view: View, spec: ServiceSpec, tell: Tell) -> None:
     """
     present = view.service_named(spec.name)
     old = [present.spec] if present else []
-    known = [why for one in old for why in _of_autoscaling(view, one)]
+    known = [why for service in old for why in _of_autoscaling(view, service)]
     warn(tell, (why for why in _of_autoscaling(view, spec) if why not in known))
-    if not labels_of(spec) or any(_is_routed_alike(one, spec) for one in old):
+    if not labels_of(spec) or any(_is_routed_alike(service, spec) for service in old):
         return
-    others = [one for one in view.services.values() if one is not present]
-    foreign = [one for one in others if spec.stack is None or one.spec.stack != spec.stack]
-    siblings = [one.spec for one in view.services_of(spec.stack or "") if one is not present]
+    others = [service for service in view.services.values() if service is not present]
+    foreign = [
+        service for service in others if spec.stack is None or service.spec.stack != spec.stack
+    ]
+    siblings = [
+        service.spec for service in view.services_of(spec.stack or "") if service is not present
+    ]
     if spec not in _for_entry([spec, *siblings]):
         return
     if (settings := _entry_for(view, [spec], tell)) is None:
@@ -172,7 +178,9 @@ def check_routes_of(view: View, spec: ServiceSpec, tell: Tell) -> None:
 
 
 def _if_all_defined(part: Routed) -> Routed:
-    return evolve(part, problems=tuple(one for one in part.problems if one not in part.undefined))
+    return evolve(
+        part, problems=tuple(problem for problem in part.problems if problem not in part.undefined)
+    )
 
 
 def _is_routed_alike(old: ServiceSpec, new: ServiceSpec) -> bool:
@@ -186,8 +194,8 @@ def _of_autoscaling(view: View, spec: ServiceSpec) -> list[str]:
 def _for_entry(stack: Sequence[ServiceSpec]) -> list[ServiceSpec]:
     """Return the services of a stack whose labels are meant for the entry."""
     if any(map(is_own_proxy, stack)):
-        return [one for one in stack if one.task.networks and served_labels(one)]
-    return [one for one in stack if labels_of(one)]
+        return [spec for spec in stack if spec.task.networks and served_labels(spec)]
+    return [spec for spec in stack if labels_of(spec)]
 
 
 def _entry_for(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> EntrySettings | None:
@@ -195,7 +203,7 @@ def _entry_for(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> EntrySet
     entry = view.http_entries.get(ENTRY)
     if entry is not None and ENTRY in view.service_ids:
         return entry.settings
-    has_proxy = any(is_own_proxy(one.spec) for one in view.services.values())
+    has_proxy = any(is_own_proxy(service.spec) for service in view.services.values())
     if not has_proxy or any(map(served_labels, specs)):
         tell(warning(f"{specs[0].name} has HTTP routes, but {NOT_ENABLED}"))
     return None
@@ -205,9 +213,9 @@ def _parts_after(others: Iterable[Service], specs: Iterable[ServiceSpec]) -> lis
     """Return the routes of the specs, ranked so that other services' routes win each conflict."""
     first = sources_of(others)
     own = [
-        Source(id=ServiceId(one.name), name=one.name, stack=one.stack, labelled=labelled)
-        for one in specs
-        if (labelled := served_labels(one))
+        Source(id=ServiceId(spec.name), name=spec.name, stack=spec.stack, labelled=labelled)
+        for spec in specs
+        if (labelled := served_labels(spec))
     ]
     return route([*first, *own])[len(first) :] if own else []
 
@@ -248,7 +256,7 @@ async def confirm_routes(client: Client, view: View, stack: StackSpec, tell: Tel
     specs = _for_entry(stack.services)
     if not specs or ENTRY not in view.service_ids:
         return
-    if problems := await problems_after(client, {one.name for one in specs}, tell):
+    if problems := await problems_after(client, {spec.name for spec in specs}, tell):
         message = f"stack {stack.name} runs, but not all of its routes work"
         raise Invalid(message, details=problems, hint="correct the file, and deploy it again")
 
@@ -269,7 +277,7 @@ def untested(view: View, names: Iterable[str]) -> Iterator[str]:
     if ENTRY not in view.service_ids:
         return
     for service in filter(None, map(view.service_named, names)):
-        spec, tasks = service.spec, [one for one in view.tasks_of(service.id) if one.is_live]
+        spec, tasks = service.spec, [task for task in view.tasks_of(service.id) if task.is_live]
         is_checked = spec.task.probes or any(x.status.health is not Health.NONE for x in tasks)
         is_tested = is_checked or observation_of(view, service).is_busy
         if tasks and route_ports(spec) and not is_tested:
@@ -284,14 +292,14 @@ async def problems_after(client: Client, names: Collection[str], tell: Tell) -> 
     deadline = asyncio.get_running_loop().time() + VERDICT_S
     while True:
         view = await client.read(Table.SERVICES, Table.REVISIONS, Table.TASKS, Table.NODES)
-        sources = [one for one in sources_of(view.services.values()) if one.name in names]
-        wanted = {one.id: one.labelled.digest for one in sources}
+        sources = [source for source in sources_of(view.services.values()) if source.name in names]
+        wanted = {source.id: source.labelled.digest for source in sources}
         statuses = await statuses_of(client, view)
         serving = {key for key in wanted if _serves(view, key)}
         current = {
-            key: one
-            for key, one in statuses.items()
-            if wanted.items() <= one.seen.items() and serving.isdisjoint(one.unserved)
+            key: status
+            for key, status in statuses.items()
+            if wanted.items() <= status.seen.items() and serving.isdisjoint(status.unserved)
         }
         if current == statuses or asyncio.get_running_loop().time() > deadline:
             break
@@ -301,12 +309,14 @@ async def problems_after(client: Client, names: Collection[str], tell: Tell) -> 
     for node_id in sorted(statuses.keys() - current.keys()):
         why = statuses[node_id].obstacle or "they have not arrived"
         tell(warning(f"the entry on {view.nodes[node_id].name} lacks the new routes: {why}"))
-    return [f"{one.name}: {why}" for one in sources for why in reported(view, current, one.id)]
+    return [
+        f"{source.name}: {why}" for source in sources for why in reported(view, current, source.id)
+    ]
 
 
 def _serves(view: View, key: ServiceId) -> bool:
     endpoints = (endpoint_of(view, task) for task in view.tasks_of(key))
-    return any(one and one.standing is Standing.SERVING for one in endpoints)
+    return any(endpoint and endpoint.standing is Standing.SERVING for endpoint in endpoints)
 
 
 def reported(view: View, statuses: Mapping[NodeId, EntryStatus], key: ServiceId) -> Iterator[str]:
@@ -340,5 +350,8 @@ async def statuses_of(client: Client, view: View) -> dict[NodeId, EntryStatus]:
             return EntryStatus(obstacle=f"its agent cannot be asked: {error.message}")
 
     async with asyncio.TaskGroup() as group:
-        asked = {one: group.create_task(ask(one), name="entry status") for one in sorted(nodes)}
+        asked = {
+            node_id: group.create_task(ask(node_id), name="entry status")
+            for node_id in sorted(nodes)
+        }
     return {node_id: task.result() for node_id, task in asked.items()}

@@ -58,7 +58,7 @@ class _Layout:
     def __init__(self, view: View, specs: Sequence[ServiceSpec]) -> None:
         found = groups_of(specs, view.networks.keys())
         self.groups: Mapping[str, ColocatedGroup] = {
-            name: one for one in found for name in one.names
+            name: group for group in found for name in group.names
         }
         self.view, self.specs = view, specs
         self.wishes = wishes_of(specs, self.groups).settled(view, self._is_released)
@@ -98,8 +98,8 @@ class _Layout:
                 who = spec.name if spec.standby else f"{spec.name}, which moves with {asker},"
                 for text, hint in faults_of_member(spec):
                     yield own, Conflict(f"{who} {text}", hint=hint)
-            yield from ((own, one) for one in _faults_of_stream(wanted))
-            yield from ((own, one) for one in self._faults_of_group(wanted, asker))
+            yield from ((own, conflict) for conflict in _faults_of_stream(wanted))
+            yield from ((own, fault) for fault in self._faults_of_group(wanted, asker))
         yield from self._faults_of_joins()
 
     def _faults_of_joins(self) -> Iterator[tuple[Collection[str], Conflict]]:
@@ -110,10 +110,10 @@ class _Layout:
                 yield row.services, Conflict(text, hint=hint)
         for unit in self.wishes.units:
             rows = volume_groups_with(self.view, unit)
-            for row in (one for one in rows if one.primary != rows[0].primary):
+            for row in (group for group in rows if group.primary != rows[0].primary):
                 slots, to = bound_by(self.view, row.primary, row.volumes), rows[0].primary
-                slots = [one for one in slots if one.key not in slots_to_carry(self.view, unit)]
-                if unnamed := [one.key for one in slots if one.unnamed_of in self.view.services]:
+                slots = [held for held in slots if held.key not in slots_to_carry(self.view, unit)]
+                if unnamed := [held.key for held in slots if held.unnamed_of in self.view.services]:
                     text = (
                         f"{row.title} would move without the unnamed volumes of {listed(unnamed)}"
                     )
@@ -126,7 +126,7 @@ class _Layout:
 
     def _faults_of_group(self, wanted: Wanted, asker: str) -> Iterator[Conflict]:
         view, rows = self.view, self.rows_of(wanted)
-        for spec in (one for one in self.specs if one.mode.is_global):
+        for spec in (spec for spec in self.specs if spec.mode.is_global):
             for source in volumes_of(spec.task):
                 if any(can_mean(source, name) for name in wanted.names):
                     yield Conflict(
@@ -139,7 +139,9 @@ class _Layout:
         if len(wanted.names.union(*(row.volumes for row in rows))) > MAX_VOLUMES:
             yield Conflict(f"{asker} moves with more than {MAX_VOLUMES} volumes, the limit")
         new = (
-            one for one in self.wishes.groups if groups_by_volume(view).keys().isdisjoint(one.names)
+            group
+            for group in self.wishes.groups
+            if groups_by_volume(view).keys().isdisjoint(group.names)
         )
         if not rows and len(view.volume_sets) + sum(1 for _ in new) > MAX_VOLUME_GROUPS:
             yield Conflict(
@@ -186,8 +188,8 @@ class _Layout:
         No slot may have unnamed volumes that it would leave behind.
         """
         view, carried = self.view, slots_to_carry(self.view, wanted)
-        slots = (one for name, on in places for one in bound_by(view, on, {name}))
-        if any(unnamed_home(view, one) and one.key not in carried for one in slots):
+        slots = (held for name, on in places for held in bound_by(view, on, {name}))
+        if any(unnamed_home(view, held) and held.key not in carried for held in slots):
             return False
         nodes = [view.nodes.get(on) for _, on in places]
         is_unique = len({name for name, _ in places}) == len(places)
@@ -232,7 +234,9 @@ def _faults_of_stream(wanted: Wanted) -> Iterator[Conflict]:
                 hint="mount folders of the project with `:ro`, and remove other volumes; "
                 "`standby: true` copies several volumes",
             )
-        if others := [one.name for one in wanted.members if one.standby and one is not spec]:
+        if others := [
+            member.name for member in wanted.members if member.standby and member is not spec
+        ]:
             yield Conflict(f"{said}: {others[0]} asks for a standby of the same volume")
         if all(use.why_local for use in spec.task.networks):
             yield Conflict(f"{said}: it needs a network across hosts", hint=postgres.HELP)
@@ -251,7 +255,9 @@ def faults_of_member(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
             f"keeps data in the path {paths[0]}, which no standby copies",
             ("use a named volume, mount the path read-only, or list it in `shared_paths`"),
         )
-    for source in (one for one in volumes_of(task) if name_for(one, spec.name, "1") not in own):
+    for source in (
+        volume for volume in volumes_of(task) if name_for(volume, spec.name, "1") not in own
+    ):
         yield (
             f"keeps data in {source}, which no standby copies",
             ("use a volume without `driver_opts`, and without a node's name in its own"),
@@ -280,12 +286,12 @@ def new_faults(
     """Yield the faults that these specs would bring, each after the services that it concerns."""
     known = {fault.message for _, fault in _Layout(view, specs_in(view)).faults()}
     faults = _Layout(view, _after(view, specs, gone)).faults()
-    return (one for one in faults if one[1].message not in known)
+    return (fault for fault in faults if fault[1].message not in known)
 
 
 def _after(view: View, specs: Sequence[ServiceSpec], gone: Collection[str]) -> list[ServiceSpec]:
     replaced = {*gone, *(spec.name for spec in specs)}
-    return [*(one for one in specs_in(view) if one.name not in replaced), *specs]
+    return [*(spec for spec in specs_in(view) if spec.name not in replaced), *specs]
 
 
 def check_standby(
@@ -305,14 +311,18 @@ def check_standby(
         raise fault
     old, new = _Layout(view, specs_in(view)), _Layout(view, after)
     faults = new.faults()
-    own = ((one.message, *one.details) for who, one in faults if not names.isdisjoint(who))
+    own = (
+        (conflict.message, *conflict.details)
+        for who, conflict in faults
+        if not names.isdisjoint(who)
+    )
     for text in dict.fromkeys(own):
         tell(warning("; ".join(text)))
     _tell_of_joining(old, new, tell)
     _tell_of_units(new, names, tell)
-    for wanted in (one for one in new.wishes.groups if one not in old.wishes.groups):
+    for wanted in (group for group in new.wishes.groups if group not in old.wishes.groups):
         _warn_of_few_nodes(view, wanted, tell)
-        for row in (one for one in new.rows_of(wanted) if not _is_alike(one, wanted)):
+        for row in (group for group in new.rows_of(wanted) if not _is_alike(group, wanted)):
             lost = released_copies_in_words(view, row)
             said = f"{row.title} gets another kind of standby: its tasks will be restarted once"
             tell(warning(f"{said}, and keep the data{lost and f'; this deletes {lost}'}"))
@@ -331,9 +341,11 @@ def volumes_changing(view: View, specs: Sequence[ServiceSpec], gone: Collection[
     replaced, pooled = {*gone, *(spec.name for spec in specs)}, groups_by_volume(view).keys()
     layout = _Layout(view, _after(view, specs, gone))
     wishes = layout.wishes
-    own = (one for one in wishes.groups if any(spec.name in replaced for spec in one.members))
-    rows = ((one, name, groups_by_volume(view).get(name)) for one in own for name in one.names)
-    joining = {name for one, name, row in rows if row is None or not _is_alike(row, one)}
+    own = (group for group in wishes.groups if any(spec.name in replaced for spec in group.members))
+    rows = (
+        (wanted, name, groups_by_volume(view).get(name)) for wanted in own for name in wanted.names
+    )
+    joining = {name for wanted, name, row in rows if row is None or not _is_alike(row, wanted)}
     joining |= {x for row, _ in layout.joins() if replaced & {*row.services} for x in row.names}
     leaving = wishes.plain & pooled
     if leaving:  # leave out the volumes that are leaving already, such as another stack's
@@ -353,12 +365,12 @@ def _tell_of_units(new: _Layout, names: set[str], tell: Tell) -> None:
                     "node can take them over until their common copy is in sync"
                 )
             )
-    for unit in (one for one in new.wishes.units if one not in new.wishes.groups):
+    for unit in (wanted for wanted in new.wishes.units if wanted not in new.wishes.groups):
         if not names.isdisjoint(spec.name for spec in unit.members):
             for _, text, is_trouble in divisions(new.view, unit, new.wishes):
                 tell((warning if is_trouble else note)(text))
     stacks = {spec.name: spec.stack for spec in new.specs}
-    for spec in (x for one in new.wishes.groups for x in one.members if x.name in names):
+    for spec in (x for group in new.wishes.groups for x in group.members if x.name in names):
         for other in (x for x in partners_of(spec) if stacks.get(x, spec.stack) != spec.stack):
             said = (
                 f"{spec.name} waits if a takeover parts it from {other}, which is in another stack"
@@ -381,21 +393,25 @@ def _warn_of_few_nodes(view: View, wanted: Wanted, tell: Tell) -> None:
 
 
 def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
-    had = {name for one in old.wishes.groups for name in one.names}
-    joining = [one for one in new.wishes.groups if one.names - had]
+    had = {name for group in old.wishes.groups for name in group.names}
+    joining = [group for group in new.wishes.groups if group.names - had]
     names = (
-        {name for one in joining for name in one.names} - had - groups_by_volume(old.view).keys()
+        {name for wanted in joining for name in wanted.names}
+        - had
+        - groups_by_volume(old.view).keys()
     )
-    members = {spec.name: spec for one in joining for spec in one.members}
+    members = {spec.name: spec for wanted in joining for spec in wanted.members}
     if not names:
         return
     volumes = listed(sorted(names), most=MOST_NAMED)
     if len(new.view.nodes) == 1:
         tell(note(f"the next node that joins will keep a standby copy of {volumes}"))
-    elif any(_possible_copies(new.view, one) for one in joining):
+    elif any(_possible_copies(new.view, wanted) for wanted in joining):
         tell(note(f"other nodes will keep a standby copy of {volumes}"))
     used = names & new.holders.keys()
-    users = [one.name for one in old.specs if most_replicas(one) and used & {*volumes_in(one, 1)}]
+    users = [
+        spec.name for spec in old.specs if most_replicas(spec) and used & {*volumes_in(spec, 1)}
+    ]
     if users:
         pause = "and stay stopped while the data is copied into the node's volume pool"
         tell(note(f"{listed(sorted(users))} will be restarted once, {pause}"))
@@ -404,8 +420,8 @@ def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
         if is_apart and database_of(spec.task) == POSTGRES:
             better = "with `standby: postgres`, it loses no commit and writes faster"
             tell(note(f"{spec.name} runs PostgreSQL: {better}; see `{postgres.HELP}`"))
-        unnamed = (one for one in spec.task.mounts if one.kind is MountKind.VOLUME)
-        if paths := [one.target for one in unnamed if not one.source]:
+        unnamed = (mount for mount in spec.task.mounts if mount.kind is MountKind.VOLUME)
+        if paths := [mount.target for mount in unnamed if not mount.source]:
             said = f"{spec.name} has an unnamed volume at {listed(paths)}"
             tell(warning(f"{said}, which is empty if another node takes over; name the volume"))
 
@@ -415,7 +431,7 @@ def tell_of_protection(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> 
     covered = {name for row in view.volume_sets.values() for name in row.services}
     for spec in specs:
         is_replaced = spec.name in covered or fenced(spec, spec.task).stop_after_s is not None
-        shared = [one.target for one in spec.task.mounts if is_shared_data(spec, one)]
+        shared = [mount.target for mount in spec.task.mounts if is_shared_data(spec, mount)]
         if shared and is_replaced and has_several_hosts(view):
             tell(
                 warning(

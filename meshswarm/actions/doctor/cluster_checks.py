@@ -35,7 +35,9 @@ def check_cluster(facts: ClusterFacts) -> Iterator[Finding]:
     problems = problems_in(view, facts.now_ms, measures)
     found = list(findings_of(problems))
     yield from found
-    yield from (one for one in _passes(facts, view) if all(x.check != one.check for x in found))
+    yield from (
+        finding for finding in _passes(facts, view) if all(x.check != finding.check for x in found)
+    )
     yield from check_copies(facts, problems)
     yield from check_client(facts, view)
     yield from check_engines(facts.nodes or (), facts.hosts)
@@ -53,7 +55,7 @@ def _passes(facts: ClusterFacts, view: View) -> Iterator[Finding]:
         yield ok("quorum", f"{leader.name} leads{margin}")
     yield ok("clock", f"the clocks of {count(len(clocks_of(facts)), 'host')} agree")
     if facts.nodes is not None:
-        witnesses = [one.name for one in facts.nodes if one.is_witness]
+        witnesses = [node.name for node in facts.nodes if node.is_witness]
         servers = count(len(facts.nodes) - len(witnesses), "node")
         besides = "".join(f"; {name} is a witness" for name in witnesses)
         yield ok("nodes", f"{servers} can take tasks{besides}")
@@ -108,7 +110,7 @@ def check_engines(nodes: Sequence[Node], hosts: Mapping[str, HostReading]) -> It
 
 def check_free_space(facts: ClusterFacts) -> Iterator[Finding]:
     """Judge the free space on the disks of the data directories and the engines."""
-    low = {one.name for one in facts.nodes or () if one.description.low_disk}
+    low = {node.name for node in facts.nodes or () if node.description.low_disk}
     free = {name: host.free_bytes for name, host in facts.hosts.items()}
     free |= {
         answer.name: answer.status.metrics.free_bytes

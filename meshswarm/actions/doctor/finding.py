@@ -76,11 +76,11 @@ class Finding:
 
 def findings_of(problems: Iterable[Problem]) -> Iterator[Finding]:
     """Yield a finding for each problem that is more than a note."""
-    return (_finding(one) for one in problems if one.severity is not Severity.NOTE)
+    return (_finding(problem) for problem in problems if problem.severity is not Severity.NOTE)
 
 
 def _finding(problem: Problem) -> Finding:
-    advised, steps = problem.advised, [one.text for one in problem.remedies if one.step]
+    advised, steps = problem.advised, [remedy.text for remedy in problem.remedies if remedy.step]
     look = f"meshswarm why {problem.services[0]}" if problem.services else ""
     return Finding(
         check=problem.code.check,

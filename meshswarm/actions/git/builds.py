@@ -68,11 +68,11 @@ def _built_before(view: View, holders: Holders, spec: StackSpec, build: Build, s
     if any(image_named(view, name, spec.name) is None for name in build.recipe.names):
         return ""
     pushes = (
-        (one.pushed_at, image.digest)
+        (name.pushed_at, image.digest)
         for image in view.images.values()
-        for one in image.names
-        if (one.name, one.sources) == (familiar(build.image), sources)
-        and one.stack in ("", spec.name)
+        for name in image.names
+        if (name.name, name.sources) == (familiar(build.image), sources)
+        and name.stack in ("", spec.name)
         and fits(view, spec, build, image.manifest.platform)
         # A slow answer must not cause a build, since a new digest would replace tasks.
         and (holders.names[image.digest] or not holders.is_complete)
@@ -100,7 +100,7 @@ async def _build(
         tell(event)
 
     def without_place(text: str) -> str:
-        for folder in sorted({one.folder for one in loaded.builds}, reverse=True):
+        for folder in sorted({build.folder for build in loaded.builds}, reverse=True):
             text = text.replace(folder, ".")
         return text
 

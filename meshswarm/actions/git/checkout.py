@@ -157,7 +157,7 @@ def load_folder(
             message = f"{project.files[0].shown} uses a variable or path that the repository lacks"
             raise Invalid(message, details=faults[:MAX_TOLD])
         warnings = (*_check_folders(files, loaded), *loaded.warnings)
-        builds = tuple(_on_disk(files, one) for one in loaded.builds if "@" not in one.image)
+        builds = tuple(_on_disk(files, build) for build in loaded.builds if "@" not in build.image)
         in_order(builds, builds, dockerfile_of)
         directory = files.on_disk(loaded.directory)
     except (Invalid, NotFound) as error:
@@ -165,7 +165,7 @@ def load_folder(
             clean(error.message),
             where=error.where and clean(error.where),
             hint=error.hint and clean(error.hint),
-            details=[clean(one) for one in error.details],
+            details=[clean(detail) for detail in error.details],
         ) from error
     except OSError as error:
         raise Invalid(str(error.strerror or error), where=path) from error
@@ -191,7 +191,7 @@ def _project(files: RepositoryFiles, path: str) -> Project | None:
         if is_folder:
             report.raise_faults()  # a broken `.env` may have named the file
         return None
-    sources = tuple(evolve(one, shown=shown(one.path)) for one in project.files)
+    sources = tuple(evolve(file, shown=shown(file.path)) for file in project.files)
     # Without links in the folder's path, `..` means the same to the loader and to the system.
     return evolve(project, files=sources, directory=files.resolve(project.directory))
 
@@ -205,7 +205,7 @@ def _check_name(project: Project, read: Read, path: str, stack: str) -> None:
     """Refuse a project that gives itself another name than `stack`."""
     report = Report(project.files[0].shown)
     assembler = Assembler(report, read, project.directory)
-    parsed = tuple(assembler.parsed(one.data, one.path, MAIN) for one in project.files)
+    parsed = tuple(assembler.parsed(file.data, file.path, MAIN) for file in project.files)
     variables = variables_of(project, read, report)
     name = stack_name(evolve(project, directory=f"/{stack}"), parsed, variables, report)
     report.raise_faults()
@@ -226,12 +226,19 @@ def _unset_variables(loaded: Loaded) -> Iterator[str]:
 
 def _uses_of_pwd(loaded: Loaded) -> Iterator[str]:
     """Yield an error for each service, job, file or build that has the project's absolute path."""
-    mounted = {content.name for one in loaded.taken for content in one.contents}
+    mounted = {content.name for taken in loaded.taken for content in taken.contents}
     parts: list[tuple[str, object]] = [
-        *((one.name, one) for one in loaded.spec.services),
-        *((one.name, one) for one in loaded.spec.jobs),
-        *((one.name, (one, one.data)) for one in loaded.files if one.name not in mounted),
-        *((one.where, (one.recipe, one.recipe.args, one.inline)) for one in loaded.builds),
+        *((service.name, service) for service in loaded.spec.services),
+        *((job.name, job) for job in loaded.spec.jobs),
+        *(
+            (content.name, (content, content.data))
+            for content in loaded.files
+            if content.name not in mounted
+        ),
+        *(
+            (build.where, (build.recipe, build.recipe.args, build.inline))
+            for build in loaded.builds
+        ),
     ]
     for name, value in parts:
         if TOP in repr(value):
@@ -243,21 +250,26 @@ def _uses_of_pwd(loaded: Loaded) -> Iterator[str]:
 
 def _check_folders(files: RepositoryFiles, loaded: Loaded) -> Iterator[str]:
     """Check all entries of the mounted folders, and yield a warning for those that fill volumes."""
-    for source, use in {str(one.mount.source): one for one in loaded.folders}.items():
+    for source, use in {
+        str(folder_use.mount.source): folder_use for folder_use in loaded.folders
+    }.items():
         try:
             entries = files.look(source, sys.maxsize)
-            files.check_fetched(source, (one.path for one in entries if one.leads_to))
+            files.check_fetched(source, (entry.path for entry in entries if entry.leads_to))
         except OSError as error:
             raise Invalid(str(error), where=f"{use.service}, volumes") from error
         is_volume = any(
-            one.is_written and (one.path == use.path or use.path.startswith(f"{one.path}/"))
-            for one in loaded.folders
+            folder_use.is_written
+            and (folder_use.path == use.path or use.path.startswith(f"{folder_use.path}/"))
+            for folder_use in loaded.folders
         )
         if not (entries or is_volume):
             hint = "if it is meant to be empty, commit a file `.gitkeep` in it"
             raise Invalid(f"the folder `{source}` is missing", where=use.service, hint=hint)
         # Git keeps no empty folders, so people put files such as `.gitkeep` into them.
-        names = (posixpath.basename(one.path) for one in entries if one.kind is EntryKind.FILE)
+        names = (
+            posixpath.basename(entry.path) for entry in entries if entry.kind is EntryKind.FILE
+        )
         if is_volume and any(not name.startswith((".git", ".keep")) for name in names):
             yield (
                 f"commits that change `{source}` do not reach {use.service}: a writable folder is "
@@ -276,9 +288,9 @@ def _on_disk(files: RepositoryFiles, build: Build) -> Build:
         raise Invalid(message, where=build.where, hint=f"remove that, {hint}")
     try:
         dockerfile = PurePosixPath(files.resolve(build.folder), build.recipe.dockerfile)
-        for one in (dockerfile, dockerfile.parent / "dockerfile", f"{build.folder}/"):
-            files.resolve(str(one))
-            files.resolve(f"{one}.dockerignore")
+        for needed in (dockerfile, dockerfile.parent / "dockerfile", f"{build.folder}/"):
+            files.resolve(str(needed))
+            files.resolve(f"{needed}.dockerignore")
         placed = evolve(build, folder=files.on_disk(build.folder))
         files.check_fetched(build.folder, used_paths(placed, dockerfile_of(placed)))
     except OSError as error:

@@ -105,7 +105,7 @@ def _check_shared(view: View, stack: StackSpec) -> None:
 
     A deploy would take it for one that a user has made on the hosts.
     """
-    tasks = [one.spec.task for one in view.services.values()]
+    tasks = [service.spec.task for service in view.services.values()]
     known = {use.name for task in tasks for use in task.networks}
     known |= {mount.source or "" for task in tasks for mount in task.mounts}
     for spec in specs_of(stack):
@@ -129,12 +129,13 @@ def _check_takeover(view: View, loaded: Loaded, row: GitStack) -> None:
             hint="commit what is missing, or remove it from the stack and run "
             f"`{force_command(row)}`",
         )
-    for one in loaded.writable:
-        present = view.service_named(one.service)
+    for writable in loaded.writable:
+        present = view.service_named(writable.service)
         for mount in present.spec.task.mounts if present else ():
-            if (mount.kind, mount.target) == (MountKind.BIND, one.mount.target):
+            if (mount.kind, mount.target) == (MountKind.BIND, writable.mount.target):
                 raise Conflict(
-                    f"{one.service} has its data in {mount.source} on its host, and would start "
+                    f"{writable.service} has its data in {mount.source} on its host, "
+                    "and would start "
                     "without that data",
                     hint=f"write {mount.source}:{mount.target} under `volumes`",
                 )

@@ -51,16 +51,19 @@ def read_folder(root: Path, folder: Folder, identity: str, key: bytes) -> Readin
 def fingerprint(loaded: Loaded, key: bytes) -> bytes:
     """Return 16 bytes for a stack. They are keyed, so they do not help to guess a secret."""
     specs = (*loaded.spec.services, *(job.service for job in loaded.spec.jobs))
-    mounts = [one for spec in specs for one in spec.task.mounts]
-    mounts += [one for use in loaded.folders for one in use.mounts]
-    large = {one.project_path for one in mounts if one.content}
+    mounts = [mount for spec in specs for mount in spec.task.mounts]
+    mounts += [mount for use in loaded.folders for mount in use.mounts]
+    large = {mount.project_path for mount in mounts if mount.content}
     parts = (
         loaded.spec,
         loaded.without_replicas,
-        {f"{one.kind.value} {one.name}": one for one in loaded.files},
+        {f"{content.kind.value} {content.name}": content for content in loaded.files},
         {path: _digest_of(loaded, path) for path in large},
         # An option such as `network` is not a source, but it may mend a build that has failed.
-        {one.service: (sources_of(one, loaded.builds), one.recipe) for one in loaded.builds},
+        {
+            build.service: (sources_of(build, loaded.builds), build.recipe)
+            for build in loaded.builds
+        },
     )
     return hashlib.blake2b(_text(parts).encode(), key=key, digest_size=16).digest()
 

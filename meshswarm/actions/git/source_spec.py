@@ -69,7 +69,7 @@ def _new_spec(view: View, name: str, url: str) -> SourceSpec:
 
 def without_stacks(spec: SourceSpec, stacks: Collection[str]) -> SourceSpec:
     """Return the spec without these stacks, and without the right to them."""
-    folders = tuple(one for one in spec.folders if one.stack not in stacks)
+    folders = tuple(folder for folder in spec.folders if folder.stack not in stacks)
     if not folders:
         hint = f"remove the whole source: meshswarm git rm {spec.name}"
         raise Invalid(f"git source {spec.name} would have no stack left", hint=hint)
@@ -80,10 +80,10 @@ def _name(view: View, change: SourceChange, repository: str) -> str:
     """Return the name of the source that has this URL and branch, or else a free name."""
     name = normalised(repository)
     same = sorted(
-        one.name
-        for one in view.git_sources.values()
-        if _bare(one.spec.url) == _bare(change.url)
-        and (change.branch in (None, one.branch) or not one.branch)
+        source.name
+        for source in view.git_sources.values()
+        if _bare(source.spec.url) == _bare(change.url)
+        and (change.branch in (None, source.branch) or not source.branch)
     )
     if len(same) > 1 and name not in same:
         raise Conflict(f"{listed(same)} follow this repository", hint="choose one with --name")
@@ -126,16 +126,16 @@ def _folders(
     """Return the old folders and the given ones. A stack that exists never drops out."""
     if old is None:
         return tuple(dict.fromkeys(_folder(text, repository) for text in paths or ["."]))
-    known = {one.path for one in old.spec.folders}
+    known = {folder.path for folder in old.spec.folders}
     given = [_folder(text, repository) for text in paths]
-    given = [one for one in given if one.is_named or one.path not in known]
+    given = [folder for folder in given if folder.is_named or folder.path not in known]
     _check_moved(view, old, given)
     kept = []
     for folder in old.spec.folders:
         is_missing = view.git_stacks[folder.stack].outcome is SyncOutcome.MISSING
-        same = next((one for one in given if one.stack == folder.stack), None)
+        same = next((other for other in given if other.stack == folder.stack), None)
         is_guess = not folder.is_named and folder.stack not in view.stacks
-        is_renamed = any(one.path == folder.path for one in given)
+        is_renamed = any(other.path == folder.path for other in given)
         if same is not None:
             if not (same.is_named or (is_missing and is_guess)):
                 raise Conflict(
@@ -153,9 +153,9 @@ def _folders(
 
 def _check_moved(view: View, old: GitSource, given: Sequence[Folder]) -> None:
     """Refuse a folder that may be a vanished one under a new name. It would get empty volumes."""
-    stacks = [one.stack for one in old.spec.folders]
-    new = [one for one in given if not one.is_named and one.stack not in stacks]
-    for stack in (name for name in stacks if all(one.stack != name for one in given)):
+    stacks = [folder.stack for folder in old.spec.folders]
+    new = [folder for folder in given if not folder.is_named and folder.stack not in stacks]
+    for stack in (name for name in stacks if all(folder.stack != name for folder in given)):
         if new and stack in view.stacks and view.git_stacks[stack].outcome is SyncOutcome.MISSING:
             path = new[0].path
             raise Conflict(
@@ -178,6 +178,6 @@ def _access(old: SourceSpec, change: SourceChange, folders: Sequence[Folder]) ->
     if role is AccessRole.ADMIN or change.all_stacks or (had_all and not is_limited):
         return Access(role=role, powers=powers)
     if change.all_stacks is None:
-        others |= set(old.access.stacks) - {one.stack for one in old.folders}
-    stacks = tuple(sorted(others | {one.stack for one in folders}))
+        others |= set(old.access.stacks) - {folder.stack for folder in old.folders}
+    stacks = tuple(sorted(others | {folder.stack for folder in folders}))
     return Access(role=role, stacks=stacks, powers=powers)

@@ -123,10 +123,10 @@ def _notices(
         yield note("\n  ".join([head, *trusted]))
     if old and had and not had.deploy_key and not is_same_server(parsed(old.url), address):
         yield note("the token and the certificate for the former server were not kept")
-    before, names = [one.stack for one in old.folders] if old else [], _stacks(spec)
+    before, names = [folder.stack for folder in old.folders] if old else [], _stacks(spec)
     if before and before != names:
         yield note(f"its stacks are now {listed(names)}")
-    if taken := [one for one in names if one in view.stacks and one not in before]:
+    if taken := [name for name in names if name in view.stacks and name not in before]:
         yield note(f"the source takes over these existing stacks: {listed(taken)}")
 
 
@@ -171,21 +171,21 @@ async def remove_source(client: Client, name: str, stacks: Sequence[str], tell: 
     """Stop following these stacks, or the whole source if none is named. The stacks stay."""
     view = await read_sources(client, Table.STACKS)
     spec = chosen_source(view, name).spec
-    if unknown := [one for one in stacks if one not in _stacks(spec)]:
+    if unknown := [stack for stack in stacks if stack not in _stacks(spec)]:
         raise NotFound(f"git source {name} has no stack {unknown[0]!r}", hint="meshswarm git ls")
     outcome = await client.propose(
         PutSource(spec=without_stacks(spec, stacks), replaces=(spec,))
         if stacks
         else RemoveSource(name=name)
     )
-    for one in stacks or _stacks(spec):
-        if one in view.stacks:
-            tell(note(f"stack {one} stays as it is; `meshswarm stack rm {one}` removes it"))
+    for stack in stacks or _stacks(spec):
+        if stack in view.stacks:
+            tell(note(f"stack {stack} stays as it is; `meshswarm stack rm {stack}` removes it"))
     return outcome
 
 
 def _stacks(spec: SourceSpec) -> list[str]:
-    return [one.stack for one in spec.folders]
+    return [folder.stack for folder in spec.folders]
 
 
 async def sealed_login(client: Client, asked: LoginRequest) -> SealedLogin | None:
@@ -213,10 +213,10 @@ async def webhook_urls(client: Client, source: str, tell: Tell) -> list[str]:
         return codec.decode(b"".join(reply.payloads), HookPort, lenient=True)
 
     answers = await ask_each(client.links, port_of)
-    ports = [one for one in answers if one is not None]
-    public = [one for one in ports if one.origin.startswith("https:")]
+    ports = [port for port in answers if port is not None]
+    public = [port for port in ports if port.origin.startswith("https:")]
     if not public and None not in answers:
         tell(note(_NO_PORT))
-    elif public and not any(one.has_cert_file for one in public):
+    elif public and not any(port.has_cert_file for port in public):
         tell(note(_OWN_AUTHORITY))
-    return list(dict.fromkeys(one.origin + HOOKS + source for one in ports if one.origin))
+    return list(dict.fromkeys(port.origin + HOOKS + source for port in ports if port.origin))

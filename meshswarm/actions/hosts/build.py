@@ -74,7 +74,7 @@ def this_build() -> Build:
     files = {name: paths[name].read_bytes() for name in sorted(paths)}
     digest = hashlib.sha256(_record(files).encode())
     direct = sorted(canonicalize_name(Requirement(line).name) for line in requires)
-    counted = (one for one in direct if one != "pip" and not one.startswith("octodns"))
+    counted = (name for name in direct if name != "pip" and not name.startswith("octodns"))
     digest.update(repr([(_installed(name) or "-")[0] for name in counted]).encode())
     version = meshswarm.__version__
     return Build(version=version, id=digest.hexdigest()[:10], files=files, requires=requires)

@@ -44,7 +44,9 @@ def against_install(facts: Facts, goal: SoftwareGoal) -> Iterator[str]:
         yield reason
     yield from _against_programs(facts, goal)
     kept = goal.unit.splitlines()
-    own = [one for one in facts.unit.splitlines() if one.startswith(_OWN_LINES) and one not in kept]
+    own = [
+        line for line in facts.unit.splitlines() if line.startswith(_OWN_LINES) and line not in kept
+    ]
     if own:
         names = ", ".join(dict.fromkeys(line.partition("=")[0] for line in own))
         yield f"{UNIT} would lose its {names}: move that to `systemctl edit meshswarm`"
@@ -145,7 +147,7 @@ def restic_trouble(facts: Facts) -> str:
     if restic_for(facts):
         return ""
     if facts.restic_version and facts.restic_version < OLDEST:
-        own, oldest = (".".join(map(str, one)) for one in (facts.restic_version, OLDEST))
+        own, oldest = (".".join(map(str, version)) for version in (facts.restic_version, OLDEST))
         return f"backups need restic {oldest} or newer, and it has {own}: {HOW_TO_INSTALL}"
     if "restic" in facts.programs or "restic" in missing_packages(facts):
         return ""
@@ -164,7 +166,7 @@ def overlap_on(facts: Facts, pool: str) -> str:
 def spare_pool(hosts: Collection[Facts]) -> str:
     """Return a range that overlaps no route of these hosts, or else the word RANGE."""
     routes = [route for facts in hosts for route in facts.routes]
-    return next((one for one in _SPARE_POOLS if not clash(one, routes)), "RANGE")
+    return next((pool for pool in _SPARE_POOLS if not clash(pool, routes)), "RANGE")
 
 
 def is_newer(version: str, goal: SoftwareGoal) -> bool:
@@ -190,14 +192,16 @@ def firewall_lines(firewall: str, sources: Sequence[str]) -> list[str]:
     udp = (PORT, PORT + 1)
     if firewall == "ufw":
         kinds = (f"port {PORT} proto tcp", "port {}:{} proto udp".format(*udp), "proto vrrp")
-        return [f"ufw allow from {one} to any {kind}" for one in sources for kind in kinds]
+        return [f"ufw allow from {source} to any {kind}" for source in sources for kind in kinds]
     if firewall == "iptables":
         kinds = (f"tcp --dport {PORT}", "udp --dport {}:{}".format(*udp), "112")
-        rules = (f"-I INPUT -s {one} -p {kind} -j ACCEPT" for one in sources for kind in kinds)
+        rules = (
+            f"-I INPUT -s {source} -p {kind} -j ACCEPT" for source in sources for kind in kinds
+        )
         return [*(f"iptables {rule}" for rule in rules), _KEEP_RULES]
     zone = "firewall-cmd --permanent --zone=internal"
     return [
-        *(f"{zone} --add-source={one}" for one in sources),
+        *(f"{zone} --add-source={source}" for source in sources),
         f"{zone} --add-port={PORT}/tcp",
         "{} --add-port={}-{}/udp".format(zone, *udp),
         f"{zone} --add-protocol=vrrp",

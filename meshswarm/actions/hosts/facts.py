@@ -34,7 +34,7 @@ echo "bits=$(getconf LONG_BIT)"; echo "libc=$(getconf GNU_LIBC_VERSION)"
 has apt-get && has dpkg && echo installer=apt
 has dnf && echo installer=dnf
 [ -d /run/systemd/system ] && echo systemd=yes
-for one in {" ".join(one.name for one in PROGRAMS)}; do has $one && echo program=$one; done
+for one in {" ".join(program.name for program in PROGRAMS)}; do has $one && echo program=$one; done
 has restic && echo "restic=$(restic version)"
 has nft && echo "nft=$(nft --version)"
 {{ [ -d /sys/module/wireguard ] || modprobe --dry-run wireguard; }} && echo wireguard=yes

@@ -34,9 +34,9 @@ class ClusterHealth:
     def members(self) -> dict[bytes, Member]:
         """Return the nodes that belong to the cluster, by their public keys."""
         return {
-            one.public_key: one
-            for one in self.view.members.values()
-            if one.role is not MemberRole.CLIENT and not one.is_removed
+            member.public_key: member
+            for member in self.view.members.values()
+            if member.role is not MemberRole.CLIENT and not member.is_removed
         }
 
     def version_of(self, node_id: NodeId) -> str:
@@ -49,8 +49,8 @@ class ClusterHealth:
 
         With `before`, it must have restarted since, and must offer all that it offered then.
         """
-        statuses = [one.status for one in self.answers if one.status is not None]
-        if any(one.id == node_id and one.raft_state == LOCKED for one in statuses):
+        statuses = [answer.status for answer in self.answers if answer.status is not None]
+        if any(status.id == node_id and status.raft_state == LOCKED for status in statuses):
             return "it waits for `meshswarm cluster unlock`"
         node, member = self.view.nodes.get(node_id), self.view.members.get(node_id)
         if node is None or (before is not None and node.incarnation <= before.incarnation):
@@ -76,7 +76,7 @@ class ClusterHealth:
         needed = min(len(voters) // 2 + 1, len(voters) - 1)
         if node_id not in voters or len(sound - {node_id}) >= needed:
             return None
-        failing = sorted(name for one, name in voters.items() if one not in sound | {node_id})
+        failing = sorted(name for other, name in voters.items() if other not in sound | {node_id})
         return f"its restart would cost the majority: first repair {', '.join(failing)}"
 
     def _sound_voters(self) -> set[NodeId]:
@@ -88,9 +88,9 @@ class ClusterHealth:
         for answer in self.answers:
             own = answer.status
             follows[answer.name] = bool(own and own.leader_id == leader.id and not own.recovering)
-        sound = {one.name for one in leader.peers if follows[one.name] and one.lag <= LAG_MAX}
+        sound = {peer.name for peer in leader.peers if follows[peer.name] and peer.lag <= LAG_MAX}
         sound.add(leader.name)
-        return {one for one, name in leader.voters.items() if name in sound}
+        return {node_id for node_id, name in leader.voters.items() if name in sound}
 
 
 async def health_of(client: Client) -> ClusterHealth:

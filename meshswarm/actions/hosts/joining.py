@@ -96,12 +96,12 @@ def plan_cluster(
         )
     )
     possible = _possible_addresses(hosts, addresses)
-    everywhere = [one for each in possible.values() for one in each]
+    everywhere = [address for each in possible.values() for address in each]
     reached = {host: host.reached(everywhere) for host in hosts} if len(hosts) > 1 else {}
     members, unreached = {}, []
     for number, host in enumerate(hosts):
         others = [found for other, found in reached.items() if other is not host]
-        good = [one for one in possible[host] if all(one in found for found in others)]
+        good = [address for address in possible[host] if all(address in found for found in others)]
         if not good and host in voters:  # workers only open connections
             unreached.append(host)
         members[host] = NewMember(
@@ -117,7 +117,9 @@ def plan_cluster(
     refuse((host, _not_reached(host, possible[host], sources)) for host in unreached)
     entry = _entry(members, job, sources)
     if len(hosts) == 2:
-        entry = _warned(entry, TWO_HOSTS.format(managers=" or ".join(one.name for one in voters)))
+        entry = _warned(
+            entry, TWO_HOSTS.format(managers=" or ".join(voter.name for voter in voters))
+        )
     if not standby or first.node is not None:
         return entry
     planned = {**entry.plan.steps, "the cluster": [STANDBY_STEP]}
@@ -154,7 +156,7 @@ def plan_node(
     reasons = list(checks.against_entry(facts, job.goal, cluster_id, runtimes))
     # A host with a key may have joined in an attempt that failed afterwards.
     is_new, name = facts.node is None and not facts.has_key, facts.node_name
-    if is_new and name in (one.name for one in health.members.values()):
+    if is_new and name in (member.name for member in health.members.values()):
         reasons.append(
             f"the cluster has a node {name} already.\n"
             f"      If this host replaces it, run `meshswarm node rm {name}` first.\n"
@@ -163,13 +165,13 @@ def plan_node(
     reasons += _against_name(host, is_taken=False)
     if not reasons and facts.node is not None and facts.node.public_key not in health.members:
         reasons.append("its node was removed from the cluster: run `meshswarm uninstall` there")
-    leading = [one for one in health.members.values() if one.role is MemberRole.MANAGER]
-    versions = sorted({health.version_of(one.id) for one in leading})
-    if not facts.is_active and all(checks.is_newer(one, job.goal) for one in versions):
+    leading = [member for member in health.members.values() if member.role is MemberRole.MANAGER]
+    versions = sorted({health.version_of(member.id) for member in leading})
+    if not facts.is_active and all(checks.is_newer(version, job.goal) for version in versions):
         later = " and ".join(versions)
         reasons.append(f"the managers run {later}: upgrade meshswarm on this machine first")
     reasons += filter(None, (too_old("a manager", version) for version in versions))
-    managers = [one.address for one in leading]
+    managers = [member.address for member in leading]
     reached = host.reached(managers)
     if not reached:
         source = " or ".join(addresses or facts.addresses)
@@ -178,7 +180,7 @@ def plan_node(
     own = _possible_addresses([host], addresses, health)[host]
     pool = pool_of(ask(lambda client: client.read(Table.NODES, Table.NETWORKS))) or DEFAULT_POOL
     member = NewMember(address=own[0], is_manager=is_manager, runtimes=tuple(runtimes), pool=pool)
-    sources = [_ip_of(one.address) for one in health.members.values() if one.address]
+    sources = [_ip_of(member.address) for member in health.members.values() if member.address]
     entry = _entry({host: member}, job, sources)
     joined = health.members.get(facts.node.public_key) if facts.node else None
     if is_manager and joined is not None and joined.role is not MemberRole.MANAGER:
@@ -195,10 +197,10 @@ def _with_second_server(entry: CheckedHosts, witness: Host, health: ClusterHealt
     own = witness.facts.node_name
     servers = [x for x in health.members.values() if x.name != own and not x.leaves]
     servers = [x for x in servers if not health.view.is_witness(x.id)]
-    workers = [one for one in servers if one.role is MemberRole.WORKER]
+    workers = [server for server in servers if server.role is MemberRole.WORKER]
     if len(servers) - len(workers) > 1:
         return entry
-    able = [one for one in workers if one.address and health.trouble_of(one.id) is None]
+    able = [worker for worker in workers if worker.address and health.trouble_of(worker.id) is None]
     if len(able) != 1 or not witness.reached([able[0].address]):
         cure = "`meshswarm node promote NAME`, or `meshswarm node add --manager USER@HOST`"
         refuse([(witness, f"a witness needs two servers that are managers: first run {cure}")])
@@ -222,7 +224,7 @@ def _against_name(host: Host, *, is_taken: bool) -> Iterator[str]:
 
 def _against_pool(host: Host, hosts: Sequence[Host], pool: str) -> Iterator[str]:
     if overlap := checks.overlap_on(host.facts, pool):
-        spare = checks.spare_pool([one.facts for one in hosts])
+        spare = checks.spare_pool([other.facts for other in hosts])
         yield f"{overlap}: name a range that no host uses, as in `--network-pool {spare}`"
 
 
@@ -237,16 +239,16 @@ def _possible_addresses(
     if named and len(named) != len(hosts):
         raise Invalid("give `--address` once for each host, in their order, or not at all")
     found = checks.candidates({host.name: host.facts for host in hosts})
-    used = [_ip_of(one.address) for one in health.members.values()] if health else []
+    used = [_ip_of(member.address) for member in health.members.values()] if health else []
     possible = {}
     for number, host in enumerate(hosts):
         # An address that begins like those of the members is most likely in their network.
-        own = sorted(found[host.name], key=lambda one: -_likeness(one, used))
+        own = sorted(found[host.name], key=lambda address: -_likeness(address, used))
         if host.facts.node is not None and host.facts.node.address:
             own = [host.facts.node.address]
         elif named:
             own = [named[number]]
-        possible[host] = [one if ":" in one else f"{one}:{PORT}" for one in own]
+        possible[host] = [address if ":" in address else f"{address}:{PORT}" for address in own]
         for address in possible[host]:
             check_address(address, host.name)
     reason = "it has no IPv4 address of its own: name one with `--address`"
@@ -257,7 +259,7 @@ def _possible_addresses(
 def _likeness(address: str, others: Sequence[str]) -> int:
     """Return how many leading numbers the address shares with the most similar other one."""
     own = address.split(".")
-    shared = (n for one in others for n in range(4) if one.split(".")[:n] == own[:n])
+    shared = (n for other in others for n in range(4) if other.split(".")[:n] == own[:n])
     return max(shared, default=0)
 
 
@@ -273,7 +275,7 @@ def _not_reached(host: Host, addresses: Sequence[str], sources: Sequence[str]) -
 
 
 def _firewall_advice(host: Host, sources: Sequence[str]) -> str:
-    others = [one for one in sources if one not in host.facts.addresses]
+    others = [source for source in sources if source not in host.facts.addresses]
     lines = checks.firewall_lines(host.facts.firewall, others)
     ipv6 = f"Clients of the entry over IPv6 also need `{checks.ipv6_line(host.facts.firewall)}`"
     return "\n      ".join([f"{host.facts.firewall} is active. These lines open it:", *lines, ipv6])

@@ -84,7 +84,7 @@ def route_to(cluster_id: str) -> Iterator[Callable[[str], str]]:
         yield str
         return
     failures: list[str] = []
-    for name, destination in sorted(known.hosts.items(), key=lambda one: one[0] != known.first):
+    for name, destination in sorted(known.hosts.items(), key=lambda pair: pair[0] != known.first):
         with ExitStack() as stack:
             shell = stack.enter_context(over_ssh(destination, known.config, _IMPATIENT))
             try:

@@ -80,17 +80,20 @@ async def try_overlay(
     in_full = set[Pair]()
     while True:
         view = await client.read(Table.NODES, Table.NETWORKS)
-        nodes = [one for one in view.servers() if with_others or one.name in own]
-        asked = [one.id for one in nodes if len(nodes) > 1 and _can_take_part(one)]
+        nodes = [server for server in view.servers() if with_others or server.name in own]
+        asked = [node.id for node in nodes if len(nodes) > 1 and _can_take_part(node)]
         async with asyncio.TaskGroup() as group:
-            calls = {one: group.create_task(_ask(client, one), name="try overlay") for one in asked}
+            calls = {
+                node_id: group.create_task(_ask(client, node_id), name="try overlay")
+                for node_id in asked
+            }
         answers = {node_id: call.result() for node_id, call in calls.items()}
         for node_id, answer in answers.items():
             if isinstance(answer, Tried):  # an answer has crossed in both directions
                 crossed |= {frozenset({node_id, other}) for other in answer.answered}
                 in_full |= {frozenset({node_id, other}) for other in answer.in_full or ()}
         verdict = judge(view, nodes, own, answers, crossed, in_full)
-        is_complete = not any(isinstance(one, Unavailable) for one in answers.values())
+        is_complete = not any(isinstance(answer, Unavailable) for answer in answers.values())
         rounds += is_complete
         is_over = rounds >= ROUNDS or (not is_complete and time.monotonic() >= deadline)
         if is_over or not verdict.failures:
@@ -126,7 +129,7 @@ def judge(
     """
     overlay = Overlay(view)
     if len(nodes) < 2:
-        obstacles = ((one.name, overlay.obstacle(one)) for one in nodes)
+        obstacles = ((node.name, overlay.obstacle(node)) for node in nodes)
         return OverlayResult(
             warnings=[f"{name} has no overlay: {why}" for name, why in obstacles if why]
         )
@@ -151,8 +154,8 @@ def judge(
         return OverlayResult(warnings=warnings, failures=failures)
     if lost := list(_about_large_pings(pairs, answers, in_full)):
         return OverlayResult(warnings=warnings, failures=lost[:MOST_NAMED], advice=_LOWER_MTU)
-    warnings += _about_networks(view, [one for one in ready if one.name in own])
-    if plain := [one.name for one in ready if not one.description.wire.public_key]:
+    warnings += _about_networks(view, [node for node in ready if node.name in own])
+    if plain := [node.name for node in ready if not node.description.wire.public_key]:
         names = listed(plain, most=MOST_NAMED)
         warnings.append(f"the traffic of tasks to and from {names} is plain text: {ENCRYPTING}")
     return OverlayResult(summary=_summary(ready, own, pairs), warnings=warnings)
@@ -166,11 +169,11 @@ def _left_out(node: Node, overlay: Overlay) -> str:
 
 
 def _is_encrypted(pair: tuple[Node, Node]) -> bool:
-    return all(one.description.wire.public_key for one in pair)
+    return all(node.description.wire.public_key for node in pair)
 
 
 def _ends(pair: tuple[Node, Node]) -> str:
-    return " and ".join(f"{one.name} ({one.description.wire.address})" for one in pair)
+    return " and ".join(f"{node.name} ({node.description.wire.address})" for node in pair)
 
 
 def _about_large_pings(
@@ -187,7 +190,9 @@ def _about_networks(view: View, nodes: Sequence[Node]) -> Iterator[str]:
     """Yield the nodes with a smaller MTU than a network, which keeps the MTU of its creation."""
     for node in nodes:
         mtu = node.description.wire.mtu
-        if larger := sorted(one.name for one in view.networks.values() if one.mtu > mtu):
+        if larger := sorted(
+            network.name for network in view.networks.values() if network.mtu > mtu
+        ):
             yield (
                 f"{node.name} carries packets of only {mtu} bytes, so larger ones may be lost in "
                 f"{listed(larger, most=MOST_NAMED)}: a network gets the smaller MTU once its "
@@ -202,7 +207,7 @@ def _about_silence(silent: Sequence[tuple[Node, Node]], answers: Answers) -> Ite
         yield f"no ping is answered between {_ends(pair)} on UDP {port}"
     if len(silent) > MOST_NAMED:
         yield f"{len(silent)} pairs get no answer in all"
-    for node_id, name in {one.id: one.name for pair in silent for one in pair}.items():
+    for node_id, name in {node.id: node.name for pair in silent for node in pair}.items():
         if isinstance(answer := answers[node_id], Tried):
             yield from (f"{name}: {problem}" for problem in answer.problems)
 
@@ -210,8 +215,8 @@ def _about_silence(silent: Sequence[tuple[Node, Node]], answers: Answers) -> Ite
 def _summary(
     ready: Sequence[Node], own: Collection[str], pairs: Sequence[tuple[Node, Node]]
 ) -> str:
-    new = listed([one.name for one in ready if one.name in own], most=MOST_NAMED)
-    others = listed([one.name for one in ready if one.name not in own], most=MOST_NAMED)
+    new = listed([node.name for node in ready if node.name in own], most=MOST_NAMED)
+    others = listed([node.name for node in ready if node.name not in own], most=MOST_NAMED)
     where = f"from {new} to {others}" if others else f"between {new}"
     encrypted = [_is_encrypted(pair) for pair in pairs]
     if all(encrypted):

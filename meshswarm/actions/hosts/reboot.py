@@ -79,7 +79,8 @@ def plan_reboot(hosts: Sequence[Host], health: ClusterHealth, *, if_needed: bool
         warnings.append("with fewer than three managers, nothing is repaired while one reboots")
     return Plan(
         steps={
-            one.name: ["move its tasks away, and reboot"] if one in due else [] for one in ordered
+            host.name: ["move its tasks away, and reboot"] if host in due else []
+            for host in ordered
         },
         warnings=warnings,
     )
@@ -99,21 +100,23 @@ def _obstacles(host: Host, view: View) -> Iterator[str]:
 
 def _outages(view: View, member: Member) -> Iterator[str]:
     """Yield a warning if services cannot leave the node."""
-    live = ((one, volume_group_of(view, one)) for one in view.tasks_on(member.id) if one.is_live)
-    tasks = [one for one, row in live if row is None or not row.standbys]
+    live = (
+        (task, volume_group_of(view, task)) for task in view.tasks_on(member.id) if task.is_live
+    )
+    tasks = [task for task, row in live if row is None or not row.standbys]
     others = [
         x for x in view.servers() if x.id != member.id and x.availability is Availability.ACTIVE
     ]
-    bound = {one.service for one in view.held_volumes.values() if one.node_id == member.id}
+    bound = {held.service for held in view.held_volumes.values() if held.node_id == member.id}
     stuck = {
-        one.service_name
-        for one in tasks
-        if one.service_name in bound or not list(filter(suits(view.spec_of(one).task), others))
+        task.service_name
+        for task in tasks
+        if task.service_name in bound or not list(filter(suits(view.spec_of(task).task), others))
     }
     if stuck:
         names = listed(sorted(stuck))
         yield f"the tasks of {names} cannot leave {member.name}, and stop while it reboots"
-    alone = (view.services.get(one.service_id) for one in tasks if one.service_name not in stuck)
+    alone = (view.services.get(task.service_id) for task in tasks if task.service_name not in stuck)
     for service in (x for x in alone if x and x.spec.replicas == 1 and not x.spec.mode.is_global):
         if policy_of(view, service).order is UpdateOrder.STOP_FIRST:
             yield f"the only task of {service.spec.name} may stop before its successor starts"
@@ -127,13 +130,17 @@ def _due_copies(view: View, row: VolumeGroup) -> int:
 def unrest(health: ClusterHealth, before: View, rebooted: NodeId | None = None) -> Iterator[str]:
     """Yield why no host should go now. `rebooted` must have restarted since `before`."""
     view = health.view
-    for member in sorted(health.members.values(), key=lambda one: (one.id != rebooted, one.name)):
+    for member in sorted(
+        health.members.values(), key=lambda member: (member.id != rebooted, member.name)
+    ):
         node, is_new = view.nodes.get(member.id), member.id == rebooted
         trouble = health.trouble_of(member.id, before.nodes.get(member.id) if is_new else None)
         if trouble or (node and (node.why_unhealthy or node.is_shutting_down)):
             yield f"{member.name} does not work: {trouble or 'it is unhealthy, or shuts down'}"
-    for row in (one for one in sorted_groups(view) if one.names):
-        whole = sum(one.state is CopyState.WHOLE and not one.obstacle for one in row.standbys)
+    for row in (group for group in sorted_groups(view) if group.names):
+        whole = sum(
+            standby.state is CopyState.WHOLE and not standby.obstacle for standby in row.standbys
+        )
         if row.takeover or whole < _due_copies(view, row):
             yield f"{row.title} lacks a copy that is in sync"
         elif warnings := start_warnings(view, row):
@@ -142,7 +149,7 @@ def unrest(health: ClusterHealth, before: View, rebooted: NodeId | None = None) 
             yield f"a standby of {row.title} is being replaced"
     if restores_under_way(view):
         yield "a restore or a drill is under way"
-    for service in (one for one in view.sorted_services() if not one.spec.mode.is_job):
+    for service in (service for service in view.sorted_services() if not service.spec.mode.is_job):
         now, rollout = why(view, service, view.clock_ms, ()), view.rollouts.get(service.id)
         has_served = service.id in before.services and not is_down(
             before, before.services[service.id]
@@ -199,7 +206,7 @@ async def _claim(client: Client, node_id: NodeId) -> str:
 
 async def _label(client: Client, node_id: NodeId, until_ms: int) -> None:
     present = (await client.read(Table.NODES)).nodes[node_id].labels
-    labels = {key: one for key, one in present.items() if key != CLAIM}
+    labels = {key: name for key, name in present.items() if key != CLAIM}
     labels |= {CLAIM: str(until_ms)} if until_ms else {}
     await client.propose(UpdateNode(node_id=node_id, labels=labels))
 

@@ -156,14 +156,14 @@ _ENABLE_DOCKER = ScriptStep("let Docker start at each boot", "systemctl enable d
 
 def missing_packages(facts: Facts) -> list[str]:
     """Return the packages that the host lacks, by Debian's names on systems that we do not know."""
-    lacking = [one for one in PROGRAMS if one.name not in facts.programs]
+    lacking = [program for program in PROGRAMS if program.name not in facts.programs]
     if facts.is_witness:
-        lacking = [one for one in lacking if one.name in OF_WITNESS]
+        lacking = [program for program in lacking if program.name in OF_WITNESS]
     if facts.installer != "apt" and not facts.system.startswith("fedora"):
-        lacking = [one for one in lacking if not one.is_optional]
+        lacking = [program for program in lacking if not program.is_optional]
     if facts.system in WITH_OLD_RESTIC or restic_for(facts):
-        lacking = [one for one in lacking if one.name != "restic"]
-    return [one.dnf if facts.installer == "dnf" else one.apt for one in lacking]
+        lacking = [program for program in lacking if program.name != "restic"]
+    return [program.dnf if facts.installer == "dnf" else program.apt for program in lacking]
 
 
 def restic_for(facts: Facts) -> Bundle | None:
@@ -269,7 +269,7 @@ def _going_back(facts: Facts, release: str) -> str:
     """Return the release to keep. One whose node does not run is only the last choice."""
     stopped = facts.previous if facts.node else ""
     kept = (facts.running, stopped, facts.current)
-    return next((one for one in kept if one and one != release), "")
+    return next((name for name in kept if name and name != release), "")
 
 
 def _keep(previous: str) -> str:
@@ -390,12 +390,14 @@ def enter(facts: Facts, goal: SoftwareGoal, member: NewMember) -> list[ScriptSte
 def _set_network(facts: Facts, member: NewMember) -> list[ScriptStep]:
     """Return the step that adds `[network]` to the node's settings, if the defaults do not fit."""
     pool = "" if member.pool == DEFAULT_POOL else member.pool
-    values = {key: one for key, one in (("address", member.outer_address), ("pool", pool)) if one}
+    values = {
+        key: value for key, value in (("address", member.outer_address), ("pool", pool)) if value
+    }
     if not values or facts.is_witness or (facts.node is not None and facts.node.has_network):
         return []
-    section = "\n\n[network]\n" + "".join(f'{key} = "{one}"\n' for key, one in values.items())
+    section = "\n\n[network]\n" + "".join(f'{key} = "{value}"\n' for key, value in values.items())
     script = f"""config={quote(facts.config)}
 grep -q '^.network.$' "$config" || write "$config" "$(cat "$config")"{quote(section)}
 """
-    words = " and ".join(f"network.{key} to {one}" for key, one in values.items())
+    words = " and ".join(f"network.{key} to {value}" for key, value in values.items())
     return [ScriptStep(f"set {words}", _FUNCTIONS + script)]

@@ -33,7 +33,7 @@ command can be run again."""
 def state_in(directory: Path) -> list[Path]:
     """Return what a node has written into this data directory, except the backups of volumes."""
     files = (directory / f"{name}{end}" for name in _OWN_FILES.split() for end in (".new", ""))
-    of_agent = (one for one in directory.glob("agent/*") if one != directory / _KEPT)
+    of_agent = (path for path in directory.glob("agent/*") if path != directory / _KEPT)
     of_manager = (*directory.glob("raft"), *directory.glob("raft.outdated-*"))
     return [*of_agent, *of_manager, *filter(Path.is_file, files)]
 
@@ -67,8 +67,8 @@ def against_uninstall(name: str, view: View | None) -> Iterator[str]:
     if view is None or any(node.name != name for node in view.nodes.values()):
         yield f"{name} is a member of a cluster: `meshswarm node leave` moves its tasks away first"
         return
-    names = [one.spec.name for one in view.services.values()]
-    if names := sorted({*names, *(one.spec.name for one in view.jobs.values())}):
+    names = [service.spec.name for service in view.services.values()]
+    if names := sorted({*names, *(job.spec.name for job in view.jobs.values())}):
         yield f"{name} is the last node, and still has {listed(names)}: remove them first"
 
 

@@ -44,9 +44,9 @@ def plan_upgrade(hosts: Sequence[Host], goal: SoftwareGoal, health: ClusterHealt
         for host in sorted(hosts, key=lambda host: _rank(host, health))
     }
     cautions = [
-        f"{host.name}: {one}"
+        f"{host.name}: {caution}"
         for host in hosts
-        for one in (*checks.cautions(host.facts), *checks.docker_cautions(host.facts, goal))
+        for caution in (*checks.cautions(host.facts), *checks.docker_cautions(host.facts, goal))
     ]
     return Plan(
         steps=planned, warnings=[*cautions, *_warnings(hosts, health), *lost_rights(health.view)]
@@ -91,11 +91,13 @@ def _against_cut(facts: Facts, member: Member, health: ClusterHealth) -> Iterato
 
 def _warnings(hosts: Sequence[Host], health: ClusterHealth) -> Iterator[str]:
     named = {_member(host, health).id for host in hosts}
-    if left_out := sorted(one.name for one in health.members.values() if one.id not in named):
+    if left_out := sorted(
+        member.name for member in health.members.values() if member.id not in named
+    ):
         yield f"these nodes are left out, unless you name their hosts: {', '.join(left_out)}"
     if health.leader is not None and len(health.leader.voters) < 3:
         yield "with fewer than three managers, commands wait while a manager restarts"
-    if any(one.status is not None and one.status.unlock_key for one in health.answers):
+    if any(answer.status is not None and answer.status.unlock_key for answer in health.answers):
         yield "the cluster is locked: run `meshswarm cluster unlock` after each manager's restart"
 
 

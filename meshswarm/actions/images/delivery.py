@@ -83,8 +83,8 @@ class Delivery:
     ) -> None:
         self._client, self._name, self._local, self._tell = client, name, local, tell
         self.targets = [
-            ChainNode(one, view.nodes[one].name, loads, said_s=time.monotonic())
-            for one, loads in chain.items()
+            ChainNode(node_id, view.nodes[node_id].name, loads, said_s=time.monotonic())
+            for node_id, loads in chain.items()
         ]
         self._part = "a layer" if any(chain.values()) else "it"
         self._asking = asyncio.Semaphore(MAX_ASKED)
@@ -106,8 +106,10 @@ class Delivery:
             ended.set()
 
         async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(follow(one), name="image push") for one in self.targets]
-            while any(one.is_open for one in self.targets) and not self._has(enough):
+            tasks = [
+                group.create_task(follow(target), name="image push") for target in self.targets
+            ]
+            while any(target.is_open for target in self.targets) and not self._has(enough):
                 await ended.wait()
                 ended.clear()
             for task in tasks:
@@ -116,23 +118,25 @@ class Delivery:
             raise self.error(f"no node took {self._name}")
 
     def _has(self, enough: int) -> bool:
-        done = [one for one in self.targets if one.is_done]
-        needs_engine = any(one.loads for one in self.targets)
-        return len(done) >= enough and any(one.loads or not needs_engine for one in done)
+        done = [target for target in self.targets if target.is_done]
+        needs_engine = any(target.loads for target in self.targets)
+        return len(done) >= enough and any(target.loads or not needs_engine for target in done)
 
     def error(self, message: str) -> MeshswarmError:
         """Return an error that lists the failures of the nodes."""
-        failures = {one.name: one.failure for one in self.targets if one.failure}
-        are_away = all(isinstance(one, Unavailable) for one in failures.values())
+        failures = {target.name: target.failure for target in self.targets if target.failure}
+        are_away = all(isinstance(failure, Unavailable) for failure in failures.values())
         return (Unavailable if are_away else Conflict)(
             message,
-            details=[f"{name}: {one.message}" for name, one in failures.items()],
-            hint=next((one.hint for one in failures.values() if one.hint), None),
+            details=[f"{name}: {failure.message}" for name, failure in failures.items()],
+            hint=next((failure.hint for failure in failures.values() if failure.hint), None),
         )
 
     async def _step(self, image: Image, target: ChainNode, *, waits: bool) -> None:
         """Ask a node for its progress, and upload the blob that it waits for."""
-        present = (one for one in self.targets if not one.failure and one.absent_since_s is None)
+        present = (
+            other for other in self.targets if not other.failure and other.absent_since_s is None
+        )
         can_upload = self._local is not None and next(present, target) is target
         fetch = Fetch(
             digest=image.digest,

@@ -50,25 +50,29 @@ async def check_engines(
 
     :raises Conflict: if a service with `build` would run another stack's build from an engine.
     """
-    builds = [one for one in loaded.builds if rebuild or (rebuild is None and one.is_always)]
+    builds = [build for build in loaded.builds if rebuild or (rebuild is None and build.is_always)]
     fresh = {familiar(name) for build in builds for name in build.recipe.names}
-    specs = [one for one in specs_of(stack) if _has_tag(one) and fresh.isdisjoint(_names([one]))]
+    specs = [
+        service
+        for service in specs_of(stack)
+        if _has_tag(service) and fresh.isdisjoint(_names([service]))
+    ]
     if not specs:
         return
     view = await client.read(*TABLES)
-    pushed = [one for one in specs if one.task.image_digest in view.images]
-    unpinned = [one for one in specs if not one.task.image_digest]
-    if engine_nodes(view) and any(view.service_named(one.name) for one in unpinned):
+    pushed = [service for service in specs if service.task.image_digest in view.images]
+    unpinned = [service for service in specs if not service.task.image_digest]
+    if engine_nodes(view) and any(view.service_named(service.name) for service in unpinned):
         view = await client.read(*TABLES, Table.TASKS, Table.REVISIONS)
     nodes, names = _nodes_for(view, [*pushed, *unpinned]), _names([*pushed, *unpinned])
     async with asyncio.TaskGroup() as group:
         own = group.create_task(_ask_own(_names(pushed) if asks_own else []), name="own images")
         asked = {
-            one: group.create_task(_ask_node(client, one, names), name="engine's images")
-            for one in nodes
+            node_id: group.create_task(_ask_node(client, node_id, names), name="engine's images")
+            for node_id in nodes
         }
     engines = Engines(
-        of_client=own.result(), of_nodes={one: task.result() for one, task in asked.items()}
+        of_client=own.result(), of_nodes={node_id: task.result() for node_id, task in asked.items()}
     )
     buildable = {familiar(name) for build in loaded.builds for name in build.recipe.names}
     texts: list[str] = []
@@ -85,14 +89,14 @@ def _has_tag(spec: ServiceSpec) -> bool:
 
 
 def _names(specs: Collection[ServiceSpec]) -> list[str]:
-    return sorted({familiar(str(one.task.image)) for one in specs})
+    return sorted({familiar(str(spec.task.image)) for spec in specs})
 
 
 def _nodes_for(view: View, specs: Collection[ServiceSpec]) -> list[NodeId]:
     busy = {task.node_id for spec in specs for task in running_tasks(view, spec)}
     engines = engine_nodes(view)
-    nodes = dict.fromkeys(one.id for spec in specs for one in filter(suits(spec.task), engines))
-    return sorted(nodes, key=lambda one: one not in busy)[:MAX_NODES]
+    nodes = dict.fromkeys(node.id for spec in specs for node in filter(suits(spec.task), engines))
+    return sorted(nodes, key=lambda node_id: node_id not in busy)[:MAX_NODES]
 
 
 def _refuse_other_build(view: View, spec: ServiceSpec, engines: Engines) -> None:

@@ -32,11 +32,11 @@ def other_builders(view: View, spec: ServiceSpec, image_id: str | None = None) -
     With `image_id`, only images count that have this id in an engine.
     """
     name = familiar(spec.task.image or "")
-    names = (one for image in view.images.values() for one in image.names if one.name == name)
+    names = (other for image in view.images.values() for other in image.names if other.name == name)
     stacks = {
-        one.stack
-        for one in names
-        if (one.is_current if image_id is None else image_id and one.source_id == image_id)
+        image.stack
+        for image in names
+        if (image.is_current if image_id is None else image_id and image.source_id == image_id)
     }
     return sorted(stacks - {"", spec.stack or ""})
 
@@ -85,8 +85,8 @@ def warnings_of(view: View, spec: ServiceSpec, engines: Engines, *, builds: bool
 def _newer_copies(view: View, spec: ServiceSpec, image: Image, engines: Engines) -> Iterator[str]:
     """Yield a warning if an engine has built the name again since the cluster got it."""
     name = str(spec.task.image)
-    known = {one.source_id for image in view.images.values() for one in image.names}
-    known |= {*view.images, *(one.manifest.config.digest for one in view.images.values())}
+    known = {name.source_id for image in view.images.values() for name in image.names}
+    known |= {*view.images, *(other.manifest.config.digest for other in view.images.values())}
     places = {"this host": ("", engines.of_client.get(familiar(name)))}
     for node_id, made in engines.made_on_nodes(name).items():
         places[view.nodes[node_id].name] = (f" --from {view.nodes[node_id].name}", made)
@@ -127,11 +127,11 @@ def _shared_build(view: View, spec: ServiceSpec, image: Image) -> Iterator[str]:
     Release 0.3 gave such names to builds, so the image may be the other stack's build.
     """
     name, naming = str(spec.task.image), naming_of(view, str(spec.task.image), spec.stack)
-    digests = {one.name: one.task.image_digest for one in _specs(view)}
+    digests = {service.name: service.task.image_digest for service in _specs(view)}
     if naming is None or naming.stack or digests.get(spec.name, image.digest) == image.digest:
         return
-    users = (one for one in _specs(view) if one.task.image_digest == image.digest)
-    if stacks := sorted({one.stack or "" for one in users} - {"", spec.stack or ""}):
+    users = (service for service in _specs(view) if service.task.image_digest == image.digest)
+    if stacks := sorted({user.stack or "" for user in users} - {"", spec.stack or ""}):
         yield (
             f"{spec.name} changes to the {name} that {', '.join(stacks)} runs, since that name "
             "holds for all stacks; `meshswarm up -d --build` gives this stack its own image"

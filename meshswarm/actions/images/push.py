@@ -117,7 +117,7 @@ def _chain(
 def _pushed_before(view: View, found: EngineImage, scope: str) -> Manifest | None:
     """Return the image's manifest from an earlier push. Those of other stacks are not believed."""
     for image in view.images.values():
-        if any(one.source_id == found.id and one.stack in ("", scope) for one in image.names):
+        if any(name.source_id == found.id and name.stack in ("", scope) for name in image.names):
             return image.manifest
     return None
 
@@ -143,7 +143,7 @@ async def _deliver(
     if wait_for_all:
         await arrived()
     await wake_users(client, naming.name, naming.digest, arrived, tell)
-    failures = {one.name: one.failure for one in targets if one.failure}
+    failures = {target.name: target.failure for target in targets if target.failure}
     if failures and wait_for_all:
         raise delivery.error(f"{naming.name} is pushed and can be deployed, but some nodes lack it")
     for node, failure in failures.items():

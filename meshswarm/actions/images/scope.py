@@ -48,22 +48,22 @@ async def remove(
 
 def removal(view: View, text: str, stack: str) -> RemoveImage:
     """Return the command that removes a name, or the image whose digest begins with `text`."""
-    names = [one for image in view.images.values() for one in image.names if one.is_current]
-    stacks = sorted(one.stack for one in names if one.name == familiar(text))
+    names = [name for image in view.images.values() for name in image.names if name.is_current]
+    stacks = sorted(name.stack for name in names if name.name == familiar(text))
     if stack in stacks:
         return RemoveImage(name=text, stack=stack)
     if len(stacks) == 1 and not stack:
         return RemoveImage(name=text, stack=stacks[0])
     if stacks:
-        owners = ", ".join(f"stack {one}" if one else "all stacks" for one in stacks)
+        owners = ", ".join(f"stack {other}" if other else "all stacks" for other in stacks)
         raise NotFound(
             f"image {text} was pushed for {owners}",
             hint=None if stack else f"meshswarm image rm {text} --stack {stacks[0]}",
         )
     digits = text.removeprefix("sha256:")
-    found = [one for one in view.images if one.startswith(f"sha256:{digits}")]
+    found = [image for image in view.images if image.startswith(f"sha256:{digits}")]
     if not found or not re.fullmatch("[0-9a-f]{4,}", digits):
-        hint = meant(text, {one.name for one in names}, "meshswarm image ls")
+        hint = meant(text, {name.name for name in names}, "meshswarm image ls")
         raise NotFound(f"the cluster has no image {text!r}", hint=hint)
     if len(found) > 1:
         raise Invalid(f"{len(found)} digests begin with {text}", hint="give more of the digest")

@@ -41,10 +41,14 @@ def chosen_tasks(view: View, targets: Sequence[str]) -> list[Task]:
 
 def guesses(view: View, targets: Sequence[str]) -> Iterator[str]:
     """Yield a sentence for each short word that is taken for the beginning of an id."""
-    for text in (one for one in targets if one not in view.service_ids):
-        found = [one.spec.name for one in view.services.values() if may_be_chance(text, one.id)]
+    for text in (target for target in targets if target not in view.service_ids):
+        found = [
+            service.spec.name
+            for service in view.services.values()
+            if may_be_chance(text, service.id)
+        ]
         tasks = () if found else later_tasks(view, [text], ())
-        for name in found or [one.name for one in tasks if may_be_chance(text, one.id)]:
+        for name in found or [task.name for task in tasks if may_be_chance(text, task.id)]:
             yield f"this shows {name}, whose id begins with {text!r}"
 
 
@@ -62,7 +66,9 @@ def later_tasks(view: View, targets: Sequence[str], stacks: Sequence[str]) -> li
 
 def services_with_logs(view: View, stack: str) -> list[str]:
     """Return the stack's services, except those of `run`, whose output only their client gets."""
-    return [one.spec.name for one in view.services_of(stack) if not one.spec.task.is_one_off]
+    return [
+        service.spec.name for service in view.services_of(stack) if not service.spec.task.is_one_off
+    ]
 
 
 def _meant(view: View, target: str) -> list[Task]:
@@ -86,7 +92,7 @@ def _find_task(view: View, target: str) -> Task:
     try:
         return view.tasks[task_by_id(target, view.tasks.values())]
     except NotFound:
-        forgotten = (one.task for one in view.last_words.values())
+        forgotten = (words.task for words in view.last_words.values())
         return view.last_words[task_by_id(target, forgotten)].task
 
 

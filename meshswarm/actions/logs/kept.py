@@ -34,7 +34,7 @@ class Kept:
 
     def knows(self, target: str) -> bool:
         """Return whether the name means a removed task, even if none of its lines are wanted."""
-        return any(one.is_meant_by(target) for one in (*self.logs.values(), *self.older))
+        return any(log.is_meant_by(target) for log in (*self.logs.values(), *self.older))
 
     def explained(self, error: NotFound) -> NotFound:
         """Return the error for an unknown name. A silent node may have logs of that name."""
@@ -66,14 +66,14 @@ async def find_kept_logs(
 
     away = (NodeState.DOWN, NodeState.SUSPECT)
     async with asyncio.TaskGroup() as group:
-        for node in (one for one in view.servers() if one.state not in away):
+        for node in (server for server in view.servers() if server.state not in away):
             group.create_task(ask(node), name="kept logs")
     found = [x for x in found if x.gap != COPYING or x.task.id not in view.tasks]  # read it live
     if since_ms is None:
         present = view.service_ids
         found = [x for x in found if present.get(x.task.service_name) in (None, x.task.service_id)]
-    logs = {one.task.id: one for one in found if one.kept_at_ms >= (since_ms or 0)}
-    return Kept(logs, sorted(silent), [one for one in found if one.task.id not in logs])
+    logs = {log.task.id: log for log in found if log.kept_at_ms >= (since_ms or 0)}
+    return Kept(logs, sorted(silent), [log for log in found if log.task.id not in logs])
 
 
 def tell_limits(kept: Kept, since_ms: int | None, tell: Tell) -> None:

@@ -126,9 +126,9 @@ def kept_lines(view: View, task: Task, tail: int | None = None) -> list[TaskLine
     lines = () if row is None or tail == 0 else row.lines[-(tail or 0) :]
     return [
         TaskLines(
-            stream="stderr" if one.is_stderr else "stdout", at_ms=one.at_ms, lines=(one.text,)
+            stream="stderr" if line.is_stderr else "stdout", at_ms=line.at_ms, lines=(line.text,)
         )
-        for one in lines
+        for line in lines
     ]
 
 

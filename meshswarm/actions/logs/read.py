@@ -91,7 +91,7 @@ async def read_logs(
     """
     view = view or await client.read(*TABLES)
     kept = await _kept_for(client, view, request)
-    unknown = [one for one in request.targets if not kept.knows(one)]
+    unknown = [target for target in request.targets if not kept.knows(target)]
     try:
         chosen_tasks(view, unknown)
         if not request.follow:
@@ -117,7 +117,7 @@ async def read_logs(
 
 async def _kept_for(client: Client, view: View, request: LogRequest) -> Kept:
     """Return the kept logs to read. A look at the latest lines needs them only without tasks."""
-    targets = [one for one in request.targets if one not in view.tasks]
+    targets = [target for target in request.targets if target not in view.tasks]
     if (request.follow or request.tail is not None) and not (request.since_ms or request.grep):
         targets = [
             x for x in targets if not any(t.id in view.tasks for t in later_tasks(view, [x], ()))
@@ -150,15 +150,15 @@ class _Reader:
     def start(self, group: asyncio.TaskGroup, view: View) -> None:
         """Start to read the chosen tasks that are not read yet."""
         is_first, self._view, request = not self._view.index, view, self._request
-        chosen = {key: one.task for key, one in self._kept.items()}
-        chosen |= {one.id: one for one in later_tasks(view, request.targets, request.stacks)}
+        chosen = {key: log.task for key, log in self._kept.items()}
+        chosen |= {task.id: task for task in later_tasks(view, request.targets, request.stacks)}
         fresh = [task for task in chosen.values() if task.id not in self._labels]
         fresh.sort(key=lambda task: task.created_at_ms)
         self._labels |= labels(view, fresh, self._labels.values())
         readable = self._readable(fresh)
         # Kept logs are opened only when the output has reached their time, so they need no buffer.
-        waiting = [one for one in readable if one.id in self._kept and not request.follow]
-        readable = [one for one in readable if one.id not in self._kept or request.follow]
+        waiting = [task for task in readable if task.id in self._kept and not request.follow]
+        readable = [task for task in readable if task.id not in self._kept or request.follow]
         readers_left = TASKS_MAX - len(self._readers)
         if len(readable) > readers_left:
             some = f"the newest {readers_left} of {len(readable)} tasks"

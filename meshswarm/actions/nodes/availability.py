@@ -52,19 +52,19 @@ async def set_availability(
             ]
     except ExceptionGroup as errors:
         raise first_of(errors) from errors
-    record(Accepted(tuple(one for each in asked for one in each.result().effects)))
+    record(Accepted(tuple(effect for each in asked for effect in each.result().effects)))
     if wait_s is not None and availability is Availability.DRAIN:
         empty = frozenset(node.id for node in nodes)
         await wait(client, WaitGoal(empty=empty, now_ms=now_ms()), wait_s, record)
-        for row in (one for one in sorted_groups(view) if one.primary in empty):
+        for row in (group for group in sorted_groups(view) if group.primary in empty):
             await await_arrival(client, row, wait_s, record)
     return record.result
 
 
 def _refuse_unnamed(view: View, groups: Sequence[VolumeGroup]) -> None:
     moving = {(name, row.primary) for row in groups for name in row.services}
-    slots = (one for one in view.held_volumes.values() if (one.service, one.node_id) in moving)
-    if unnamed := sorted(one.key for one in slots if one.unnamed_of in view.services):
+    slots = (held for held in view.held_volumes.values() if (held.service, held.node_id) in moving)
+    if unnamed := sorted(held.key for held in slots if held.unnamed_of in view.services):
         raise Conflict(
             f"{listed(unnamed)} would move to a standby without the data of unnamed volumes",
             hint="give these volumes names, or accept that: meshswarm node drain NODE --force",

@@ -61,7 +61,7 @@ async def revoke_tokens(client: Client, tokens: Sequence[str]) -> Effects:
     view = await client.read(Table.JOIN_TOKENS)
     done: Effects = ()
     for text in tokens:
-        found = [one for one in view.join_tokens if text and one.startswith(text)]
+        found = [token for token in view.join_tokens if text and token.startswith(text)]
         token_id = found[0] if len(found) == 1 else text
         done += (await client.propose(RevokeJoinToken(token_id=token_id))).effects
     return done
@@ -103,7 +103,11 @@ async def remove_nodes(
     effects = await _propose(client, commands, tell)
     warn(tell, lost_tolerance(view, nodes.values()))
     leaving = (node_named(view, name) for name, effect in effects if effect == "leaving")
-    tell_kept([line for one in leaving for line in why_node_stays(view, one)], wait_s is None, tell)
+    tell_kept(
+        [line for node_id in leaving for line in why_node_stays(view, node_id)],
+        wait_s is None,
+        tell,
+    )
     if wait_s is not None:
         await _await_role(client, nodes, None, wait_s)
     return effects
@@ -111,8 +115,10 @@ async def remove_nodes(
 
 def lost_tolerance(view: View, going: Iterable[NodeId]) -> Iterator[str]:
     """Yield a warning if the cluster survives a manager's loss now, but not without these nodes."""
-    staying = (one for one in view.members.values() if not (one.leaves or one.is_removed))
-    managers = {one.id for one in staying if one.role is MemberRole.MANAGER}
+    staying = (
+        member for member in view.members.values() if not (member.leaves or member.is_removed)
+    )
+    managers = {member.id for member in staying if member.role is MemberRole.MANAGER}
     if len(managers) >= 3 > len(left := managers.difference(going)):
         yield (
             f"with {count(len(left), 'manager')} left, no standby takes over and no task is "
@@ -221,9 +227,9 @@ def node_named(view: View, text: str) -> NodeId:
     :raises NotFound: if there is none.
     """
     named = [
-        one.id
-        for one in view.members.values()
-        if one.name == text and one.role is not MemberRole.CLIENT and not one.is_removed
+        member.id
+        for member in view.members.values()
+        if member.name == text and member.role is not MemberRole.CLIENT and not member.is_removed
     ]
     return named[0] if named and text not in view.node_ids else view.find_node(text, to_act=True).id
 

@@ -95,9 +95,9 @@ async def _newest(client: Client, spec: ServiceSpec) -> ServiceSpec:
     if task.runtime is not RuntimeKind.DOCKER or not task.image:
         raise Invalid(f"{spec.name} has no image", where="--pull")
     digests, warnings = await resolve_digests(client, [spec], is_forced=True)
-    for one in _unresolved(warnings):
-        hint = await _hint(client, one) or "nothing was changed"
-        raise _ERRORS[one.answer.verdict](one.reason, hint=hint)
+    for unresolved in _unresolved(warnings):
+        hint = await _hint(client, unresolved) or "nothing was changed"
+        raise _ERRORS[unresolved.answer.verdict](unresolved.reason, hint=hint)
     if digests[spec.name] or not is_tag(task.image):
         return pinned(spec, digests[spec.name])
     if task.pull_policy == "missing":
@@ -130,7 +130,7 @@ async def take_logins(client: Client, specs: Iterable[ServiceSpec], tell: Tell) 
     :raises Denied: if a registry refuses one. The cluster then keeps the login that it has.
     """
     view = await client.read(*TABLES)
-    tasks = [one.task.pinned(known_digest(view, one, Resolve.NEVER) or "") for one in specs]
+    tasks = [spec.task.pinned(known_digest(view, spec, Resolve.NEVER) or "") for spec in specs]
     hosts = sorted({host for task in tasks for host in registries_of(task, view.images)})
     found = {host: one for host in hosts if (one := await asyncio.to_thread(credentials_for, host))}
     if hosts and not found:
@@ -147,12 +147,14 @@ async def take_logins(client: Client, specs: Iterable[ServiceSpec], tell: Tell) 
 async def _warn(client: Client, warnings: Sequence[Remark], tell: Tell) -> None:
     for remark in warnings:
         tell((note if isinstance(remark, KeptImage) else warning)(str(remark)))
-    for hint in sorted({await _hint(client, one) for one in _unresolved(warnings)} - {""}):
+    for hint in sorted(
+        {await _hint(client, unresolved) for unresolved in _unresolved(warnings)} - {""}
+    ):
         tell(Notice(Level.HINT, hint))
 
 
 def _unresolved(warnings: Sequence[Remark]) -> list[Unresolved]:
-    return [one for one in warnings if isinstance(one, Unresolved)]
+    return [warning for warning in warnings if isinstance(warning, Unresolved)]
 
 
 async def _hint(client: Client, tag: Unresolved) -> str:

@@ -172,19 +172,19 @@ def _stays_unpinned(view: View, spec: ServiceSpec) -> bool:
     service = view.service_named(spec.name)
     if service is None or not runs_unpinned(view, spec):
         return False
-    tasks = (one for one in view.tasks_of(service.id) if one.revision == service.revision)
-    return not any(one.status.reason in _PULL_FAILURES for one in tasks)
+    tasks = (task for task in view.tasks_of(service.id) if task.revision == service.revision)
+    return not any(task.status.reason in _PULL_FAILURES for task in tasks)
 
 
 def _cluster_digest(view: View, spec: ServiceSpec) -> str:
     """Return the service's digest, or else the latest one for the same tag in its stack."""
     others = (
-        (one.updated_at_ms, digest)
-        for one in view.services.values()
-        if (digest := one.spec.task.image_digest)
+        (service.updated_at_ms, digest)
+        for service in view.services.values()
+        if (digest := service.spec.task.image_digest)
         and digest not in view.images
-        and _have_same_image(one.spec.task, spec.task)
+        and _have_same_image(service.spec.task, spec.task)
         # A client that is limited to another stack must not choose the bits of this one.
-        and one.spec.stack == spec.stack
+        and service.spec.stack == spec.stack
     )
     return present_digest(view, spec) or max(others, default=(0, ""))[1]

@@ -178,15 +178,15 @@ class _Survey:
         """Ask through up to three nodes: they differ in their logins and in what they reach."""
         suited = self._answering(spec)
         if not suited:
-            why = (f"{one.name}: {self._failures[one.id]}" for one in self._suited[spec.name])
+            why = (f"{node.name}: {self._failures[node.id]}" for node in self._suited[spec.name])
             return RegistryAnswer(AnswerKind.NO_ANSWER, next(why, "no node has an engine"))
         managers = [
-            one
-            for one in self.nodes
-            if one.role is NodeRole.MANAGER and one.id not in self._failures
+            node
+            for node in self.nodes
+            if node.role is NodeRole.MANAGER and node.id not in self._failures
         ]
         answers = []
-        for node_id in dict.fromkeys(one.id for one in (suited[0], *managers[:1], suited[-1])):
+        for node_id in dict.fromkeys(node.id for node in (suited[0], *managers[:1], suited[-1])):
             answer = await self._ask_through(node_id, _tag(spec))
             if (
                 answer.verdict in (AnswerKind.ACCEPTED, AnswerKind.UNKNOWN_IMAGE)

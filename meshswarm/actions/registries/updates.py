@@ -55,7 +55,9 @@ async def update_images(client: Client, now_ms: int, tell: Tell) -> None:
                 await _release(client, stack, now_ms, tell)
             except MeshswarmError as error:
                 seen = await client.read(Table.OBSERVATIONS)
-                rest = [one for one in due if not observation_of(seen, one).image_problem]
+                rest = [
+                    service for service in due if not observation_of(seen, service).image_problem
+                ]
                 await _hold(client, stack, rest, error, tell)
 
 
@@ -73,12 +75,16 @@ async def _hold(
 async def _check(
     client: Client, services: Sequence[Service], now_ms: int, tell: Tell, tries: int = TRIES
 ) -> None:
-    specs, again = [pins.pinned(one.spec, "") for one in services], []
+    specs, again = [pins.pinned(service.spec, "") for service in services], []
     digests, warnings = await resolve_digests(client, specs, is_forced=True)
-    failures = {one.image: one for one in warnings if isinstance(one, pins.Unresolved)}
+    failures = {
+        warning.image: warning for warning in warnings if isinstance(warning, pins.Unresolved)
+    }
     view = await client.read(Table.SERVICES, Table.OBSERVATIONS)
-    found = ((one, digests.get(one.spec.name, "")) for one in services)
-    unseen = [pins.pinned(one.spec, new) for one, new in found if new != new_digest(view, one)]
+    found = ((service, digests.get(service.spec.name, "")) for service in services)
+    unseen = [
+        pins.pinned(service.spec, new) for service, new in found if new != new_digest(view, service)
+    ]
     digests |= await kept_digests(client, view, unseen, FETCH_S, ignore)
     for service in services:
         task = service.spec.task
@@ -127,24 +133,24 @@ async def _release(client: Client, stack: str, now_ms: int, tell: Tell) -> None:
     if (await client.read(Table.STACKS)).stacks[stack].revision != put.builds_on:
         return
     await prefetch_images(client, view, _renewed(view, stack, due), FETCH_S, tell)
-    for one in tuple(due):
+    for other in tuple(due):
         try:
-            new = pins.pinned(one.spec, new_digest(view, one))
+            new = pins.pinned(other.spec, new_digest(view, other))
             await check_databases(client, [new])
             if held := await examine_databases(client, view, [new]):
                 raise Conflict(held[new.name])
         except MeshswarmError as error:
-            await _hold(client, stack, [one], error, tell)
-            due.remove(one)
+            await _hold(client, stack, [other], error, tell)
+            due.remove(other)
     if not due:
         return
     spec = _renewed(view, stack, due)
-    if any(REHEARSE in one.spec.labels for one in due):
+    if any(REHEARSE in service.spec.labels for service in due):
         await rehearse(client, spec, (), tell)
     await before_deploy(client, view, spec, {}, tell)
     if present_stack(await client.read(), stack) != put.spec:
         return  # the next round begins with that change
-    images = sorted({str(one.spec.task.image) for one in due})
+    images = sorted({str(service.spec.task.image) for service in due})
     note = evolve(note, message=f"new image: {listed(images, most=3)}", rollback_on_failure=True)
     await client.propose(evolve(put, spec=spec, note=note))
     for service in due:
@@ -154,9 +160,9 @@ async def _release(client: Client, stack: str, now_ms: int, tell: Tell) -> None:
 
 def _renewed(view: View, stack: str, due: Sequence[Service]) -> StackSpec:
     """Return the stack with the new digests. Migrations and jobs with the same image follow."""
-    present, names = present_stack(view, stack), {one.spec.name for one in due}
+    present, names = present_stack(view, stack), {service.spec.name for service in due}
     names |= {x.name for x in (*migrations_of(present), *(job.service for job in present.jobs))}
-    new = {one.spec.task.image: new_digest(view, one) for one in due}
+    new = {service.spec.task.image: new_digest(view, service) for service in due}
 
     def digest_of(spec: ServiceSpec) -> str:
         follows = spec.name in names and spec.labels.get(UPDATE) != "off"

@@ -72,7 +72,9 @@ async def change(
     if wait_s is None:
         return record.result
     done, moves = record.result.effects, goal.empty or goal.moved
-    respecified = _new_specs(view, [one for one in commands if not isinstance(one, ScaleService)])
+    respecified = _new_specs(
+        view, [command for command in commands if not isinstance(command, ScaleService)]
+    )
     goal = evolve(
         goal,
         whole=frozenset(name for name, effect in done if effect != "removed" and not moves),
@@ -112,13 +114,15 @@ async def _submit(
         before.check_services(view, _new_specs(view, commands), tell)
         check_by_hand(view, commands, tell)
     restarted = (view.services[x.service_id] for x in commands if isinstance(x, RestartService))
-    warn(tell, unnamed_deleted(view, [one.spec for one in restarted]))
+    warn(tell, unnamed_deleted(view, [service.spec for service in restarted]))
     if amend is not None:
         commands = await amend(client, view, commands)
     for binding in (await locate(client, view, _new_specs(view, commands), (), tell)).commands:
         await client.propose(binding)
-    updates = [one.spec for one in commands if isinstance(one, PutService | PostService)]
-    goes_back = any(isinstance(one, RollBackService) for one in commands)
+    updates = [
+        command.spec for command in commands if isinstance(command, PutService | PostService)
+    ]
+    goes_back = any(isinstance(command, RollBackService) for command in commands)
     specs = _new_specs(view, commands)
     is_accepted |= goes_back
     if held := await examine_databases(client, view, specs, tell, is_accepted=is_accepted):
@@ -128,7 +132,9 @@ async def _submit(
     tell(Proposing())
     outcomes = [await client.propose(command) for command in commands]
     tell(Accepted(tuple(effect for outcome in outcomes for effect in outcome.effects)))
-    present = {row.spec.name: row.spec for one in specs if (row := view.service_named(one.name))}
+    present = {
+        row.spec.name: row.spec for service in specs if (row := view.service_named(service.name))
+    }
     for spec in specs:
         if spec.autoscale and present.get(spec.name, spec).replicas != spec.replicas:
             tell(info(after_scaling(spec, now_ms())))

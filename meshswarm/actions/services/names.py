@@ -95,11 +95,14 @@ def refuse_undeployed(
         loaded = load(find_project())
     except MeshswarmError:  # the caller reports the unknown name, and `up` the file's faults
         return
-    known = {(one.kind.value, one.name) for one in loaded.files}
-    known |= {("volume", x.source or "") for one in loaded.spec.services for x in one.task.mounts}
-    known |= {("job", one.name) for one in loaded.spec.jobs}
+    known = {(content.kind.value, content.name) for content in loaded.files}
     known |= {
-        ("service", x) for x in (*loaded.left_out, *(one.name for one in loaded.spec.services))
+        ("volume", x.source or "") for service in loaded.spec.services for x in service.task.mounts
+    }
+    known |= {("job", job.name) for job in loaded.spec.jobs}
+    known |= {
+        ("service", x)
+        for x in (*loaded.left_out, *(service.name for service in loaded.spec.services))
     }
     for short in (name.removeprefix(f"{here.stack}_") for name in names):
         is_stack = short == here.stack and not (short in view.stacks or view.services_of(short))

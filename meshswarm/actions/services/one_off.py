@@ -71,7 +71,7 @@ async def start_needed(client: Client, loaded: Loaded, choices: Choices, tell: T
     view = await client.read(Table.SERVICES)
     present = filter(None, map(view.service_named, choices.only))
     missing = set(choices.only) - view.service_ids.keys()
-    stopped = [one.spec.name for one in present if is_stopped(one.spec)]
+    stopped = [service.spec.name for service in present if is_stopped(service.spec)]
     if stopped and missing:  # each kind may wait for the other
         await stopping.start(client, stopped, wait_s=None, tell=tell)
     if missing:
@@ -122,13 +122,16 @@ def one_off_spec(view: View, spec: ServiceSpec, request: PipeRequest) -> Service
     task, is_terminal = spec.task, request.window is not None
     command = request.argv or (task.command if request.entrypoint is None else ())
     options = {"init": True} if is_terminal else {}  # a first process would ignore Ctrl-C
-    options |= {key: one for key, one in task.options.items() if key not in _OF_SERVICE}
+    options |= {key: option for key, option in task.options.items() if key not in _OF_SERVICE}
     task = evolve(
         task,
         is_one_off=True,
         entrypoint=task.entrypoint if request.entrypoint is None else request.entrypoint,
         command=command,
-        environment={**task.environment, **dict(one.split("=", 1) for one in request.variables)},
+        environment={
+            **task.environment,
+            **dict(variable.split("=", 1) for variable in request.variables),
+        },
         user=request.user or task.user,
         working_dir=request.working_dir or task.working_dir,
         options={**options, "tty": is_terminal, "stdin_open": request.has_input},
@@ -158,7 +161,7 @@ def one_off_spec(view: View, spec: ServiceSpec, request: PipeRequest) -> Service
         stack=spec.stack,
         mode=Mode.REPLICATED_JOB,
         labels={
-            key: one for key, one in spec.labels.items() if key in (SHARED_PATHS, SPECIAL_FILES)
+            key: label for key, label in spec.labels.items() if key in (SHARED_PATHS, SPECIAL_FILES)
         },
         on_lost_node=spec.on_lost_node,
         task=task,
@@ -172,7 +175,7 @@ def _check(view: View, spec: ServiceSpec, request: PipeRequest) -> None:
             "needs a running task of this version",
             hint="meshswarm up -d",
         )
-    written = [one.target for one in spec.task.mounts if one.source and not one.read_only]
+    written = [mount.target for mount in spec.task.mounts if mount.source and not mount.read_only]
     if written and _may_run(view, spec) and not (request.argv or request.entrypoint):
         raise Conflict(
             f"{spec.name} writes to {written[0]}, so its own command must not run twice",
@@ -197,8 +200,8 @@ def _place(view: View, spec: ServiceSpec) -> tuple[Constraint, ...]:
     if not data.keys().isdisjoint(groups_by_volume(view)):
         return spec.task.constraints  # the task follows the volume group, also through a takeover
     nodes = [on for name, on in (places_of(held) if held else {}).items() if data.get(name)]
-    groups = (one for one in groups_with(view, [spec], ()) if spec.name in one.names)
-    tasks = (task for one in groups for name in one.names for task in tasks_named(view, name))
+    groups = (group for group in groups_with(view, [spec], ()) if spec.name in group.names)
+    tasks = (task for group in groups for name in group.names for task in tasks_named(view, name))
     nodes += (task.node_id for task in tasks if task.is_live and task.node_id)
     pins = (Constraint(key="node.id", comparison=Comparison.EQUAL, value=x) for x in nodes[:1])
     return tuple(pins) or spec.task.constraints
@@ -238,7 +241,7 @@ async def _with_own_files(
             await client.propose(await put(client, file.kind, name, file.data, labels, 0))
             removal = RemoveConfig if file.kind is FileKind.CONFIG else RemoveSecret
             undo.push_async_callback(client.propose, removal(name=name))
-            uses = tuple(evolve(one, source=name) if one in own else one for one in uses)
+            uses = tuple(evolve(use, source=name) if use in own else use for use in uses)
     return evolve(spec, task=evolve(spec.task, files=uses))
 
 

@@ -22,9 +22,9 @@ from meshswarm.store.view import Table, View
 
 def unnamed_loss(view: View, names: Collection[str]) -> str:
     """Return a sentence about the data that goes with the tasks of these services, or ""."""
-    kept = (one for one in view.tasks.values() if one.is_live or one.ending is Reason.STOPPED)
-    tasks = (one for one in kept if one.status.has_unnamed_volumes)
-    if not (losing := sorted({one.service_name for one in tasks}.intersection(names))):
+    kept = (task for task in view.tasks.values() if task.is_live or task.ending is Reason.STOPPED)
+    tasks = (task for task in kept if task.status.has_unnamed_volumes)
+    if not (losing := sorted({task.service_name for task in tasks}.intersection(names))):
         return ""
     return f"this deletes the unnamed volumes of {listed(losing)}; only named volumes outlive tasks"
 
@@ -34,8 +34,8 @@ async def set_grace(client: Client, names: Iterable[str], grace_s: float, *, tel
     view = await client.read(*TABLES)
     for service in map(view.find_service, names):
         await client.propose(SetGrace(service_id=service.id, grace_s=grace_s))
-        specs = (running_spec(view, one) for one in view.tasks_of(service.id) if one.is_live)
-        if any(one.stop_after_s and one.stop_grace_period_s < grace_s for one in specs):
+        specs = (running_spec(view, task) for task in view.tasks_of(service.id) if task.is_live)
+        if any(spec.stop_after_s and spec.stop_grace_period_s < grace_s for spec in specs):
             tell(warning(f"{service.spec.name} is fenced, so it gets only its `stop_grace_period`"))
 
 
@@ -66,7 +66,9 @@ async def start(
     specs = [view.find_service(name, to_act=True).spec for name in names]
     named = {spec.name for spec in specs}
     for spec in specs:  # the list grows
-        for needed in filter(None, (view.service_named(one.service) for one in spec.depends_on)):
+        for needed in filter(
+            None, (view.service_named(dependency.service) for dependency in spec.depends_on)
+        ):
             if needed.spec.stack == spec.stack and needed.spec not in specs:
                 specs.append(needed.spec)
     ordered = dependencies_first(view, (x.name for x in specs if x.name in named or is_stopped(x)))
@@ -83,7 +85,9 @@ async def _change(
 
     def reword(event: Event) -> None:
         if isinstance(event, Accepted):
-            effects = ((name, word if one == "scaled" else one) for name, one in event.effects)
+            effects = (
+                (name, word if effect == "scaled" else effect) for name, effect in event.effects
+            )
             event = Accepted(tuple(effects))
         record(event)
 

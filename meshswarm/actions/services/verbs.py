@@ -90,10 +90,10 @@ async def update(
         has_image = edit(present).task.image != present.task.image
         had = {(use.kind, use.source) for use in present.task.files if not use.is_template}
         commands = [
-            evolve(one, spec=await with_templates(client, one.spec, had))
-            if isinstance(one, PutService)
-            else one
-            for one in commands
+            evolve(command, spec=await with_templates(client, command.spec, had))
+            if isinstance(command, PutService)
+            else command
+            for command in commands
         ]
         images = image or ImageUpdate(has_image=has_image)
         put, *restart = await images.apply(client, view, commands, record)
@@ -235,10 +235,14 @@ def _going_back(name: str, to: int | None, view: View) -> RollBackService:
         and last.stable_revision != service.revision
     ):
         # If there is nothing else to undo, undo the restart.
-        is_alone = last.is_under_way or all(one.task == service.spec.task for one in kept.values())
+        is_alone = last.is_under_way or all(
+            revision.task == service.spec.task for revision in kept.values()
+        )
         if kept[last.stable_revision].task == task or (task is None and is_alone):
             to = last.stable_revision
-    to = to or max((number for number, one in kept.items() if one.task == task), default=None)
+    to = to or max(
+        (number for number, revision in kept.items() if revision.task == task), default=None
+    )
     rows = revisions_of(view, service.spec.stack or "")
     fitting = [row for row in rows if task is not None and task_in(row, name) == task]
     if to and task and not fitting:  # that version was made by hand; all later deploys are rejected
@@ -359,5 +363,5 @@ def _borrowers(view: View, name: str) -> set[str | None]:
     if (stack := view.stacks.get(name)) is None:
         return set()
     own = ((FileKind.CONFIG, stack.configs), (FileKind.SECRET, stack.secrets))
-    users = {user for kind, names in own for one in names for user in users_of(view, kind, one)}
+    users = {user for kind, names in own for other in names for user in users_of(view, kind, other)}
     return {row.spec.stack for row in map(view.service_named, users) if row} - {name}

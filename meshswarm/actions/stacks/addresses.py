@@ -39,20 +39,25 @@ def addresses_of(view: View, stack: str) -> dict[str, tuple[Address, ...]]:
 
     The view needs the services, tasks, nodes and HTTP entries.
     """
-    return service_addresses(view, (one for one in view.services_of(stack) if _answers(view, one)))
+    return service_addresses(
+        view, (service for service in view.services_of(stack) if _answers(view, service))
+    )
 
 
 def _answers(view: View, service: Service) -> bool:
     """Return whether a task serves, or a request would start one."""
-    tasks = (one for one in view.tasks_of(service.id) if one.node_id is not None)
-    standings = {standing_of(one, view.nodes.get(one.node_id or NodeId(""))) for one in tasks}
+    tasks = (task for task in view.tasks_of(service.id) if task.node_id is not None)
+    standings = {standing_of(task, view.nodes.get(task.node_id or NodeId(""))) for task in tasks}
     return Standing.SERVING in standings or goes_to_zero(service.spec)
 
 
 def service_addresses(view: View, services: Iterable[Service]) -> dict[str, tuple[Address, ...]]:
     """Return the same as `addresses_of`, for these services."""
     nodes = [node for node in view.sorted_nodes() if carries_traffic(node)]
-    found = {one.spec.name: list(published(view, one, one.spec.task.ports)) for one in services}
+    found = {
+        service.spec.name: list(published(view, service, service.spec.task.ports))
+        for service in services
+    }
     if (entry := view.http_entries.get(ENTRY)) is not None and ENTRY in view.service_ids:
         for part in route(sources_of(view.services.values())):
             if part.source.name in found:
@@ -108,9 +113,9 @@ def _ports(view: View, service: Service, ports: Sequence[Port]) -> Iterator[Addr
     for task in sorted(view.tasks_of(service.id), key=lambda task: (task.slot, task.id)):
         node = view.nodes.get(task.node_id) if task.node_id else None
         if node is not None and standing_of(task, node) is Standing.SERVING:
-            for one in filter(None, map(_PUBLISHED.fullmatch, task.status.published)):
-                if one["inside"] in own:
-                    yield _on(node, one["ip"].strip("[]"), int(one["port"]), one["protocol"])
+            for found in filter(None, map(_PUBLISHED.fullmatch, task.status.published)):
+                if found["inside"] in own:
+                    yield _on(node, found["ip"].strip("[]"), int(found["port"]), found["protocol"])
 
 
 def _on(node: Node, ip: str, port: int, protocol: str) -> Address:

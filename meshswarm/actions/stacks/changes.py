@@ -88,7 +88,7 @@ def renews_job_secret(before: View, after: View, name: str) -> bool:
 
 
 def _renews(before: View, after: View, names: Iterable[str]) -> bool:
-    pairs = ((before.secrets.get(one), after.secrets.get(one)) for one in names)
+    pairs = ((before.secrets.get(name), after.secrets.get(name)) for name in names)
     return any(old and new and old.digest != new.digest for old, new in pairs)
 
 
@@ -150,9 +150,11 @@ def removed_by(
         because then it is another project with the same name.
         With `replace`, that project is removed instead.
     """
-    present = {one.spec.name for one in view.services_of(spec.name) if not is_of_job(view, one)}
+    present = {
+        service.spec.name for service in view.services_of(spec.name) if not is_of_job(view, service)
+    }
     present |= {job.spec.name for job in jobs_of(view, spec.name)}
-    wanted = {one.name for one in spec.services} | {one.name for one in spec.jobs}
+    wanted = {service.name for service in spec.services} | {job.name for job in spec.jobs}
     if present and not wanted and not replace:
         raise Conflict(
             f"a stack {spec.name} runs already, and this file has no service to deploy",

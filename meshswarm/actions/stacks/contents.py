@@ -53,7 +53,7 @@ def _is_stored(command: Command, present: Config | Secret | None) -> bool:
 async def has_contents(client: Client, loaded: Loaded, spec: TaskSpec) -> bool:
     """Return whether a task with this spec has the project's present configs and secrets."""
     versions = {(x.kind, x.source): x.version for x in spec.files if x.form is not FileForm.SEED}
-    for file in (one for one in loaded.files if (one.kind, one.name) in versions):
+    for file in (content for content in loaded.files if (content.kind, content.name) in versions):
         present = await row_of(client, file.kind, file.name)
         if present is None or present.version != versions[file.kind, file.name]:
             return False
@@ -121,14 +121,16 @@ async def warn_of_kept_files(
 
     Call this before the new files are stored. `services` are those that the deploy proposes.
     """
-    seeds = {one.contents[0].name: one for one in loaded.taken if one.form is FileForm.SEED}
+    seeds = {taken.contents[0].name: taken for taken in loaded.taken if taken.form is FileForm.SEED}
     for service in services:
         for target, (first, *more) in _filled(service).items():
             if (seed := seeds.get(first.source)) is None or seed.is_idle:
                 continue
             pieces = [await _pinned(client, use) for use in (first, *more)]
             pinned = b"".join(filter(None, pieces))
-            if None in pieces or is_same_seed(pinned, b"".join(one.data for one in seed.contents)):
+            if None in pieces or is_same_seed(
+                pinned, b"".join(content.data for content in seed.contents)
+            ):
                 continue
             text = (
                 f"{service.name} does not get the changes in {seed.path}: {target} is a volume, "

@@ -265,10 +265,10 @@ async def _foresee(
 
 
 def _renewals(before: View, stack: StackSpec, versions: Mapping[str, int]) -> Iterator[str]:
-    for spec in (one for one in stack.services if before.service_named(one.name)):
+    for spec in (service for service in stack.services if before.service_named(service.name)):
         if any(versions.get(f"secret/{name}", 0) > before.index for name in tls_secrets(spec)):
             yield f"{spec.name} gets a new certificate"
-    for job in (one for one in stack.jobs if before.job_named(one.name)):
+    for job in (job for job in stack.jobs if before.job_named(job.name)):
         names = {use.source for use in job.service.task.files if use.kind is FileKind.SECRET}
         for name in sorted(x for x in names if versions.get(f"secret/{x}", 0) > before.index):
             yield f"{job.name} gets a new version of the secret {name} with its next run"
@@ -301,7 +301,7 @@ async def follow(client: Client, stack: Submitted, wait_s: float | None, tell: T
 async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Tell) -> None:
     spec, rollouts = stack.spec, (await client.read(Table.ROLLOUTS)).rollouts
     goal = WaitGoal(
-        paused=frozenset(key for key, one in rollouts.items() if one.phase.is_paused),
+        paused=frozenset(key for key, rollout in rollouts.items() if rollout.phase.is_paused),
         whole=frozenset(service.name for service in spec.services),
         gone=frozenset(name for name, effect in stack.effects if effect == "removed"),
         specs={service.name: service.task for service in spec.services},
@@ -373,7 +373,7 @@ async def build(client: Client, loaded: Loaded, choices: Choices, *, tell: Tell 
     if choices.project is not None:
         await check_project(client, loaded.spec, choices.project)
     await with_images(client, loaded, evolve(choices, rebuild=True), tell)
-    images = {one.image for one in builds_for(loaded, choices.only) if "@" not in one.image}
+    images = {build.image for build in builds_for(loaded, choices.only) if "@" not in build.image}
     tell(Accepted(tuple((image, "built") for image in sorted(images))))
 
 
@@ -384,9 +384,11 @@ async def pull(
 
     :raises Unavailable: if no suitable node answers. See also `fetch_images`.
     """
-    built = {name for one in loaded.builds for name in one.recipe.names}
+    built = {name for build in loaded.builds for name in build.recipe.names}
     specs = specs_of(part_of(loaded.spec, only))
-    names = [one.name for one in specs if images_needed(one.task) and one.task.image not in built]
+    names = [
+        spec.name for spec in specs if images_needed(spec.task) and spec.task.image not in built
+    ]
     if not names:
         tell(note("nothing is pulled, since these services run no image of a registry"))
         tell(Accepted(()))

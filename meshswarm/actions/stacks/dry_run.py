@@ -103,13 +103,15 @@ async def dry_run(
         files = [*trial_commands(view, loaded), *await sealed_again(client, view, loaded)]
     except (Conflict, Invalid) as error:
         return Planned(refused=error)
-    for one in stack.services:
-        if (streamed([one]) or database_of(one.task) == POSTGRES) and has_moved_tag(
-            view, one, view.images
+    for service in stack.services:
+        if (streamed([service]) or database_of(service.task) == POSTGRES) and has_moved_tag(
+            view, service, view.images
         ):
-            tell(note(f"{one.name} keeps its image if the new one has another glibc"))
+            tell(note(f"{service.name} keeps its image if the new one has another glibc"))
     commands = (*files, *bindings, PutStack(spec=stack))
-    own = (one for one in commands if not isinstance(one, PutSecretsKey))  # a manager adds that
+    own = (
+        command for command in commands if not isinstance(command, PutSecretsKey)
+    )  # a manager adds that
     await check_rights(client, *own, is_plan=True)
     effects: Effects = ()
     for command in commands:
@@ -120,7 +122,7 @@ async def dry_run(
     built = {familiar(name) for build in loaded.builds for name in build.recipe.names}
     pulled = [x for x in changed_specs(view, stack) if familiar(x.task.image or "") not in built]
     await refuse_missing_images(client, view, [] if choices.resolve is Resolve.NEVER else pulled)
-    rebuilt = {one.name for one in specs_of(stack) if familiar(one.task.image or "") in images}
+    rebuilt = {spec.name for spec in specs_of(stack) if familiar(spec.task.image or "") in images}
     rebuilt -= {name for name, effect in effects if effect == "created"}
     updated = rebuilt | {x.name for x in stack.services if renews_certificate(view, after, x.name)}
     effects = tuple((name, "updated" if name in updated else effect) for name, effect in effects)
@@ -192,7 +194,7 @@ async def plan(
     if found.changes:
         question = Question(commands=found.commands)
         foreseen, end = forecast_with_view(found.before, question, now_ms())
-        by_name = {one.name: one for one in foreseen.services}
+        by_name = {forecast.name: forecast for forecast in foreseen.services}
     warn_of_displaced(found.before, end, tell=record)
     warn_of_full_standbys(found.before, end, tell=record)
     warn_of_names(end, loaded.spec.name, tell=record)

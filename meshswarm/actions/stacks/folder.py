@@ -65,7 +65,7 @@ def find_folder(
     except FileNotFoundError:  # the working directory was deleted
         return None
     if not (files or env_files or any(map(os.environ.get, _SETTINGS)) or _has_settings(here)):
-        path = next((one for one in (here, *here.parents) if _first(one, NAMES)), None)
+        path = next((folder for folder in (here, *here.parents) if _first(folder, NAMES)), None)
         if path is None:
             return None
         if name := _plain_name(path):
@@ -91,12 +91,12 @@ def _has_settings(folder: Path) -> bool:
     if (file := _first(folder, [".env"])) is None:
         return False
     text = _glance(file)
-    return text is None or any(one.encode() in text for one in _SETTINGS)
+    return text is None or any(setting.encode() in text for setting in _SETTINGS)
 
 
 def _first(folder: Path, names: Sequence[str]) -> Path | None:
     paths = (folder / name for name in names)
-    return next((one for one in paths if os.access(one, os.F_OK) and not one.is_dir()), None)
+    return next((path for path in paths if os.access(path, os.F_OK) and not path.is_dir()), None)
 
 
 def _glance(path: Path) -> bytes | None:

@@ -121,7 +121,9 @@ class FolderArchive:
             if name == ARCHIVE_ROOT:
                 member.pax_headers = comment
             if member.isdir():
-                waiting += ((one, f"{name}/{one.name}") for one in sorted(path.iterdir())[::-1])
+                waiting += (
+                    (other, f"{name}/{other.name}") for other in sorted(path.iterdir())[::-1]
+                )
             elif member.isreg() and found.st_nlink > 1 and self._is_exact:
                 first = linked.setdefault((found.st_dev, found.st_ino), name)
                 if first != name:

@@ -94,7 +94,7 @@ async def with_contents(
     Without `sends`, only read-only files are read, to see whether they have changed.
     """
     digests: dict[Key, str] = {}
-    present = {one.content for one in mounts_in(stack) if one.kind is MountKind.PROJECT}
+    present = {mount.content for mount in mounts_in(stack) if mount.kind is MountKind.PROJECT}
     for key, archive in _due(view, loaded, stack).items():
         if sends or key[0] is MountKind.PROJECT:
             with closing(archive):
@@ -112,8 +112,8 @@ async def with_contents(
 
     def filled(spec: ServiceSpec) -> ServiceSpec:
         mounts = (
-            evolve(one, content=digests.get((one.kind, one.project_path), one.content))
-            for one in spec.task.mounts
+            evolve(mount, content=digests.get((mount.kind, mount.project_path), mount.content))
+            for mount in spec.task.mounts
         )
         return evolve(spec, task=evolve(spec.task, mounts=tuple(mounts)))
 
@@ -123,24 +123,28 @@ async def with_contents(
 def _due(view: View, loaded: Loaded, stack: StackSpec) -> dict[Key, FolderArchive]:
     """Return the large paths that must be sent: read-only ones, and those of unused volumes."""
     holders = holders_of(view)
-    large = {one.project_path for use in loaded.folders for one in use.mounts if one.content}
+    large = {mount.project_path for use in loaded.folders for mount in use.mounts if mount.content}
     return {
-        (one.kind, one.project_path): FolderArchive(
+        (mount.kind, mount.project_path): FolderArchive(
             loaded.directory,
-            ProjectPath(stack=stack.name, path=one.project_path),
-            is_exact=one.kind is MountKind.VOLUME,
+            ProjectPath(stack=stack.name, path=mount.project_path),
+            is_exact=mount.kind is MountKind.VOLUME,
             withheld=loaded.withheld,
         )
-        for one in mounts_in(stack)
-        if one.kind is MountKind.PROJECT
-        or (one.project_path in large and one.source not in holders)
+        for mount in mounts_in(stack)
+        if mount.kind is MountKind.PROJECT
+        or (mount.project_path in large and mount.source not in holders)
     }
 
 
 def _refuse_written(directory: str, folders: Iterable[ProjectPath]) -> None:
     """Raise `Conflict` if a running container of this host's engine may write to a folder."""
     project = Path(directory).resolve()
-    paths = {one: path for one in folders if (path := (project / one.path).resolve()).is_dir()}
+    paths = {
+        project_path: path
+        for project_path in folders
+        if (path := (project / project_path.path).resolve()).is_dir()
+    }
     mounted = list(_written_paths()) if paths else []
     for folder, path in paths.items():
         # A container that mounts a folder above the project, such as a CI job, is not its user.

@@ -69,17 +69,17 @@ def with_kept_data(
     A mounted path of the host stays mounted. A volume keeps its initial content: newer content of
     the project does not change the service, except a large one for a volume that is not `filled`.
     """
-    for one in writable:
-        if one.service != spec.name:
+    for other in writable:
+        if other.service != spec.name:
             continue
-        target, had = one.mount.target, present.task
+        target, had = other.mount.target, present.task
         now = [mount for mount in spec.task.mounts if mount.target == target]
         kept = [mount for mount in had.mounts if mount.target == target]
         is_same_volume = bool(now) and _volumes(now) == _volumes(kept)
         is_due = any(mount.content and mount.source not in filled for mount in now)
-        if kept == [one.mount] or (is_same_volume and not is_due):
+        if kept == [other.mount] or (is_same_volume and not is_due):
             files = (use for use in had.files if use.target == target)
-            spec = replaced(spec, target, one.targets, kept, files)
+            spec = replaced(spec, target, other.targets, kept, files)
     return spec
 
 
@@ -119,16 +119,16 @@ def nodes_running_on(view: View, stack: str, volume: str) -> set[str]:
 def present_specs(view: View, stack: str) -> list[ServiceSpec]:
     """Return the specs of the stack's services and jobs in the cluster."""
     specs = (
-        *(one.spec for one in view.services.values()),
-        *(one.spec.service for one in view.jobs.values()),
+        *(service.spec for service in view.services.values()),
+        *(job.spec.service for job in view.jobs.values()),
     )
-    return [one for one in specs if one.stack == stack]
+    return [spec for spec in specs if spec.stack == stack]
 
 
 def _known(view: View, loaded: Loaded) -> set[str]:
     """Return the names of the volumes and configs that folders must stay in."""
-    tasks = [one.task for one in present_specs(view, loaded.spec.name)]
-    known = {*holders_of(view), *(one.source for task in tasks for one in task.mounts)}
+    tasks = [spec.task for spec in present_specs(view, loaded.spec.name)]
+    known = {*holders_of(view), *(mount.source for task in tasks for mount in task.mounts)}
     known |= {use.source for task in tasks for use in task.files}
     return {name for name in known if name}
 
@@ -147,7 +147,9 @@ def folder_volumes(loaded: Loaded, stack: StackSpec) -> dict[str, ProjectPath]:
 def new_volumes(view: View, loaded: Loaded, stack: StackSpec) -> dict[str, ProjectPath]:
     """Return those of the `folder_volumes` that no task has used."""
     holders = holders_of(view)
-    return {name: one for name, one in folder_volumes(loaded, stack).items() if name not in holders}
+    return {
+        name: path for name, path in folder_volumes(loaded, stack).items() if name not in holders
+    }
 
 
 def mounts_in(stack: StackSpec) -> list[Mount]:

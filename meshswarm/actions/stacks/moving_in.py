@@ -82,7 +82,7 @@ async def find_old(
     )
     if silent:
         tell(note(f"{listed(silent, most=5)} could not be asked for containers of Compose"))
-    if not any(one.containers for one in sights.values()):
+    if not any(sight.containers for sight in sights.values()):
         return None
     loaded = await with_declared(client, loaded, choices.resolve, choices.only, ignore)
     stack = part_of(checked_stack(view, loaded, choices, ignore), choices.only)
@@ -105,7 +105,11 @@ async def find_old(
         if name in sight.users  # the volume exists
     )
     # No old container has a volume with a given name, so a new one can join a pool.
-    given = {given_name(x.name, at, one.number) for one, x in old.pairs() for at in one.written}
+    given = {
+        given_name(x.name, at, container.number)
+        for container, x in old.pairs()
+        for at in container.written
+    }
     changing = [
         f"the standby of {name} cannot change during the move: use the same `standby` and volumes "
         "as before `meshswarm down`, and change them afterwards"
@@ -132,10 +136,12 @@ async def find_old(
 async def _with_same_images(comparer: Comparer, old: OldProject) -> OldProject:
     """Return the project with the containers for which only the digest of the image is new."""
     same = set()
-    for one, spec in with_other_images(comparer.view, old):
-        digest = one.content and spec.task.image_digest
-        if digest and one.content == await comparer.content(old.node, spec, digest, pulls=True):
-            same.add(one.id)
+    for container, spec in with_other_images(comparer.view, old):
+        digest = container.content and spec.task.image_digest
+        if digest and container.content == await comparer.content(
+            old.node, spec, digest, pulls=True
+        ):
+            same.add(container.id)
     return evolve(old, same_images=frozenset(same))
 
 
@@ -279,7 +285,7 @@ async def _name_copies(client: Client, loaded: Loaded, error: MeshswarmError) ->
     with suppress(Unavailable):  # the next attempt names them too
         view = await client.read(Table.NODES, Table.HELD_VOLUMES)
         for volume, folder in folder_volumes(loaded, loaded.spec).items():
-            for node in (name_of(view, one) for one in holders(view, volume)):
+            for node in (name_of(view, node_id) for node_id in holders(view, volume)):
                 error.details += (
                     f"{folder} lacks what the stack wrote meanwhile. Those writes are in a volume "
                     f"that you must delete before the next attempt: {way_to_clear(volume, node)}",

@@ -95,9 +95,9 @@ class Search:
 
     def causes(self) -> Iterator[str]:
         """Yield each different failure, with its nodes."""
-        nodes = [one for one in (*self.first, *self.others) if one.id in self.failures]
-        for text in dict.fromkeys(self.failures[one.id] for one in nodes):
-            names = sorted(one.name for one in nodes if self.failures[one.id] == text)
+        nodes = [node for node in (*self.first, *self.others) if node.id in self.failures]
+        for text in dict.fromkeys(self.failures[node.id] for node in nodes):
+            names = sorted(node.name for node in nodes if self.failures[node.id] == text)
             yield f"on {listed(names, most=3)}: {text}"
 
 
@@ -114,7 +114,7 @@ async def fetch_for_rollback(
 ) -> None:
     """Get the images of these services. A rollback is urgent, so a slow pull does not end it."""
     try:
-        if specs := [one for one in specs if images_needed(one.task) and not one.mode.is_job]:
+        if specs := [spec for spec in specs if images_needed(spec.task) and not spec.mode.is_job]:
             await fetch_images(client, specs[0].stack or "", specs, wait_s or LEAST_S, tell)
     except WaitTimedOut as error:
         tell(warning(f"{error.message}; the rollback begins anyway"))
@@ -139,7 +139,9 @@ async def fetch_images(
     view = await client.read(*TABLES)
     searches = searches_for(view, specs)
     if everywhere:
-        searches = [evolve(one, first=one.first + one.others, others=[]) for one in searches]
+        searches = [
+            evolve(search, first=search.first + search.others, others=[]) for search in searches
+        ]
     await _admit(client, view, searches)
     asking = _Asking(client, view, stack, tell)
     timeout_s = max(timeout_s, LEAST_S)
@@ -147,28 +149,28 @@ async def fetch_images(
         async with asyncio.timeout(timeout_s):
             await asking.search_all(searches)
     except TimeoutError:
-        if late := sorted({one.needed.image for one in searches if not one.is_found}):
+        if late := sorted({search.needed.image for search in searches if not search.is_found}):
             raise WaitTimedOut(
                 f"no node got {listed(late)} within {span(1_000 * timeout_s)}",
                 hint=f"{UNCHANGED}; deploy again with a longer --timeout",
             ) from None
-    if refused := [one for one in searches if one.is_refused]:
-        images = listed(sorted({one.needed.image for one in refused}))
-        names = listed(sorted({name for one in refused for name in one.services}), most=5)
+    if refused := [search for search in searches if search.is_refused]:
+        images = listed(sorted({search.needed.image for search in refused}))
+        names = listed(sorted({name for search in refused for name in search.services}), most=5)
         raise MeshswarmError(
             f"no node can get {images} for {names}; {UNCHANGED}",
-            details=list(dict.fromkeys(cause for one in refused for cause in one.causes())),
+            details=list(dict.fromkeys(cause for search in refused for cause in search.causes())),
             hint="check the name, or send the image: "
             f"`meshswarm image push {refused[0].needed.image}`",
         )
     for search in searches:
-        is_needed = not search.is_found or any(one.id in search.failures for one in search.first)
+        is_needed = not search.is_found or any(node.id in search.failures for node in search.first)
         for cause in search.causes() if is_needed else ():
             tell(warning(f"{listed(search.services, most=3)} may not start {cause}"))
-    lacking = {name for one in searches if not one.is_found for name in one.services}
+    lacking = {name for search in searches if not search.is_found for name in search.services}
     if asking.was_denied:
-        await refuse_missing_images(client, view, [one for one in specs if one.name in lacking])
-    return {name for one in searches for name in one.services} - lacking
+        await refuse_missing_images(client, view, [spec for spec in specs if spec.name in lacking])
+    return {name for search in searches for name in search.services} - lacking
 
 
 async def declared_volumes(
@@ -178,15 +180,17 @@ async def declared_volumes(
 
     If no node has an image, one may get it within `pull_s` seconds.
     """
-    view, images = await client.read(*TABLES), {one.name: one.task.image for one in specs}
+    view, images = await client.read(*TABLES), {spec.name: spec.task.image for spec in specs}
     searches = [x for x in searches_for(view, specs) if x.needed.image == images[x.services[0]]]
     with suppress(TimeoutError):
         async with asyncio.timeout(max(pull_s, LEAST_S)):
             await _Asking(client, view, stack, ignore, pulls=False).search_all(searches)
-            if lacking := [one for one in searches if pull_s and not one.is_found]:
+            if lacking := [search for search in searches if pull_s and not search.is_found]:
                 await _admit(client, view, lacking)
                 await _Asking(client, view, stack, tell).search_all(lacking)
-    return {name: one.declared for one in searches if one.declared for name in one.services}
+    return {
+        name: search.declared for search in searches if search.declared for name in search.services
+    }
 
 
 async def content_on(client: Client, view: View, asked: Prefetch, tell: Tell) -> str:
@@ -201,20 +205,24 @@ async def content_on(client: Client, view: View, asked: Prefetch, tell: Tell) ->
 def changed_specs(view: View, stack: StackSpec) -> list[ServiceSpec]:
     """Return the services and jobs that need images for new tasks; none if the stack is new."""
     started = effect_of(view, specs_of(stack), stack.name).started
-    return [one for one in started if images_needed(one.task)] if names_in(view, stack.name) else []
+    return (
+        [spec for spec in started if images_needed(spec.task)] if names_in(view, stack.name) else []
+    )
 
 
 async def refuse_missing_images(client: Client, view: View, specs: Sequence[ServiceSpec]) -> None:
     """Raise `MeshswarmError` if `fetch_images` is sure to fail. No node pulls anything."""
-    searches = searches_for(view, [one for one in specs if not one.task.image_digest])
-    names = {name for one in searches if one.is_decisive for name in one.services}
+    searches = searches_for(view, [spec for spec in specs if not spec.task.image_digest])
+    names = {name for search in searches if search.is_decisive for name in search.services}
     if not names:
         return
-    _, warnings = await resolve_digests(client, [one for one in specs if one.name in names])
-    for one in (one for one in warnings if isinstance(one, Unresolved) and not one.fallback):
-        if one.answer.verdict is AnswerKind.UNKNOWN_IMAGE:
-            hint = f"correct the name, or send the image: `meshswarm image push {one.image}`"
-            raise MeshswarmError(f"no node can get the {one.reason}", hint=hint)
+    _, warnings = await resolve_digests(client, [spec for spec in specs if spec.name in names])
+    for unresolved in (
+        notice for notice in warnings if isinstance(notice, Unresolved) and not notice.fallback
+    ):
+        if unresolved.answer.verdict is AnswerKind.UNKNOWN_IMAGE:
+            hint = f"correct the name, or send the image: `meshswarm image push {unresolved.image}`"
+            raise MeshswarmError(f"no node can get the {unresolved.reason}", hint=hint)
 
 
 def searches_for(view: View, specs: Sequence[ServiceSpec]) -> list[Search]:
@@ -225,21 +233,23 @@ def searches_for(view: View, specs: Sequence[ServiceSpec]) -> list[Search]:
         service = view.service_named(spec.name)
         tasks = view.tasks_of(service.id) if service else ()
         used = {
-            one.node_id for one in tasks if one.is_live and one.status.state is TaskState.RUNNING
+            task.node_id
+            for task in tasks
+            if task.is_live and task.status.state is TaskState.RUNNING
         }
         suited = suited_nodes(view, spec, used)
-        first = [one for one in suited if one.id in used and one.id in able][:MAX_FIRST]
-        others = [one for one in suited if one.id in able and one not in first]
+        first = [node for node in suited if node.id in used and node.id in able][:MAX_FIRST]
+        others = [node for node in suited if node.id in able and node not in first]
         nodes = (*first, *others)[:MAX_NODES]
         # A node that cannot be asked may have an image that was loaded there by hand.
-        can_ask_all = all(one.id in able for one in suited if one.id in used)
+        can_ask_all = all(node.id in able for node in suited if node.id in used)
         for needed in images_needed(spec.task) if nodes else ():
             # A task could copy a registry's image from the nodes that run it.
             is_copyable = needed.digest not in view.images and _runs(view, needed.digest)
             search = Search(
                 needed, [], first, list(nodes[len(first) :]), can_ask_all and not is_copyable
             )
-            key = (needed, len(first), search.is_decisive, *(one.id for one in nodes))
+            key = (needed, len(first), search.is_decisive, *(node.id for node in nodes))
             found.setdefault(key, search).services.append(spec.name)
     return list(found.values())
 
@@ -264,18 +274,20 @@ def suited_nodes(view: View, spec: ServiceSpec, used: Collection[NodeId | None])
 def _runs(view: View, digest: str) -> bool:
     """Return whether a service with this digest has a running task."""
     services = map(view.service_named, users_of(view, digest) if digest else ())
-    tasks = (task for one in services if one is not None for task in view.tasks_of(one.id))
+    tasks = (
+        task for service in services if service is not None for task in view.tasks_of(service.id)
+    )
     running = (task for task in tasks if task.status.state is TaskState.RUNNING)
     return any(view.spec_of(task).task.image_digest == digest for task in running)
 
 
 async def _admit(client: Client, view: View, searches: Sequence[Search]) -> None:
     """Add nodes to the targets of pushed images, since only those may read the layers."""
-    for digest in {one.needed.digest for one in searches}:
+    for digest in {search.needed.digest for search in searches}:
         if (image := view.images.get(digest)) is None:
             continue
-        own = (one for one in searches if one.needed.digest == digest)
-        asked = (node for one in own for node in (*one.first, *one.others))
+        own = (search for search in searches if search.needed.digest == digest)
+        asked = (node for search in own for node in (*search.first, *search.others))
         if new := [node.id for node in asked if not _may_read(view, node, digest)]:
             await client.propose(PutImage(manifest=image.manifest, nodes=(*image.nodes, *new)))
 

@@ -127,7 +127,9 @@ async def prepare(
     before it. The cluster does not change."""
     async with rights_first(client, PutStack(spec=loaded.spec)):
         stack = checked_stack(view, loaded, choices, tell)
-    secrets = {one.name: one.data for one in loaded.files if one.kind is FileKind.SECRET}
+    secrets = {
+        content.name: content.data for content in loaded.files if content.kind is FileKind.SECRET
+    }
     check_certificates(view, stack, secrets, now_ms(), tell)
     if not choices.git_attempt:
         check_by_hand(view, [PutStack(spec=stack)], tell)
@@ -171,7 +173,7 @@ async def check_data(
         client,
         part.services,
         tell,
-        contents={(one.kind, one.name): one.data for one in loaded.files},
+        contents={(content.kind, content.name): content.data for content in loaded.files},
         is_accepted=choices.accepts_database_changes,
         pull_s=pull_s,
         hint=None if choices.git_attempt else ANYWAY,

@@ -33,12 +33,12 @@ def look(path: str, limit: int) -> tuple[FolderEntry, ...]:
 def _below(folder: Path, start: str) -> Iterator[FolderEntry]:
     with os.scandir(folder) as found:
         entries = sorted(found, key=os.DirEntry[str].__fspath__)
-    for one in entries:
-        path = f"{start}{one.name}"
-        entry = _entry(path, Path(one.path), one.stat(follow_symlinks=False))
+    for other in entries:
+        path = f"{start}{other.name}"
+        entry = _entry(path, Path(other.path), other.stat(follow_symlinks=False))
         yield entry
         if entry.kind is EntryKind.FOLDER:
-            yield from _below(Path(one.path), f"{path}/")
+            yield from _below(Path(other.path), f"{path}/")
 
 
 def _entry(path: str, place: Path, found: os.stat_result) -> FolderEntry:
@@ -60,8 +60,8 @@ def _entry(path: str, place: Path, found: os.stat_result) -> FolderEntry:
 def in_words(taken: Iterable[Taken]) -> str:
     """Return the sent files in one line: `nginx.conf, html (12 files, 80.0 KiB)`."""
     return ", ".join(
-        one.path
-        if one.files is None
-        else f"{one.path} ({count(one.files, 'file')}, {size(one.size)})"
-        for one in taken
+        other.path
+        if other.files is None
+        else f"{other.path} ({count(other.files, 'file')}, {size(other.size)})"
+        for other in taken
     )

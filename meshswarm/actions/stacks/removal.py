@@ -107,7 +107,7 @@ async def _await_engines(
     """Wait until the nodes that answer have no container of these services."""
     for pause_s in PAUSES_S if names else ():
         sights, _ = await sights_of(client, view, Question(project=stack))
-        if not any(names.intersection(one.services) for one in sights.values()):
+        if not any(names.intersection(sight.services) for sight in sights.values()):
             return
         await asyncio.sleep(pause_s)
     if names:
@@ -117,8 +117,8 @@ async def _await_engines(
 def with_dependents(view: View, stack: str, names: Sequence[str]) -> list[str]:
     """Return these services, and those of the stack that depend on them, as Compose's `down`
     does."""
-    specs = (view.services[one].spec for one in dependents_of(view, names))
-    return sorted({*names, *(one.name for one in specs if one.stack == stack)})
+    specs = (view.services[service_id].spec for service_id in dependents_of(view, names))
+    return sorted({*names, *(spec.name for spec in specs if spec.stack == stack)})
 
 
 def volumes_only_of(view: View, names: Collection[str], volumes: Volumes) -> Volumes:

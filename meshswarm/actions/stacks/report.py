@@ -140,8 +140,8 @@ class DeployRecorder(Recorder):
     def _success(self, stack: str) -> DeployOutcome:
         if self._end is None:
             return DeployOutcome.ACCEPTED
-        rollouts = (self._end.rollouts.get(one.id) for one in self._end.services_of(stack))
-        is_paused = any(one is not None and one.phase.is_paused for one in rollouts)
+        rollouts = (self._end.rollouts.get(service.id) for service in self._end.services_of(stack))
+        is_paused = any(rollout is not None and rollout.phase.is_paused for rollout in rollouts)
         return DeployOutcome.PAUSED if is_paused else DeployOutcome.DEPLOYED
 
     def _failure(self, error: MeshswarmError) -> DeployOutcome:
@@ -160,7 +160,7 @@ class DeployRecorder(Recorder):
     def _services(self, loaded: Loaded) -> Iterator[ServiceReport]:
         spec = loaded.spec
         if not self._is_accepted:
-            names = {one.name for one in spec.services} | {one.name for one in spec.jobs}
+            names = {service.name for service in spec.services} | {job.name for job in spec.jobs}
             yield from (ServiceReport(name=name) for name in sorted(names))
             return
         changes = _changes(self._applied.before, self._applied.after, loaded)
@@ -179,14 +179,18 @@ class DeployRecorder(Recorder):
 def _changes(before: View, after: View, loaded: Loaded) -> dict[str, tuple[SpecChange, ...]]:
     """Return the changed values of each service and job of the stack that existed before."""
     name = loaded.spec.name
-    paths = {one.name: one.labels[PATH_LABEL] for one in loaded.files if PATH_LABEL in one.labels}
+    paths = {
+        content.name: content.labels[PATH_LABEL]
+        for content in loaded.files
+        if PATH_LABEL in content.labels
+    }
     changes = {
         new.spec.name: changes_of(old.spec, new.spec, paths)
         for new in after.services_of(name)
         if (old := before.service_named(new.spec.name)) is not None
     }
     earlier = {job.spec.name: job.spec for job in jobs_of(before, name)}
-    for job in (one.spec for one in jobs_of(after, name)):
+    for job in (job.spec for job in jobs_of(after, name)):
         if (was := earlier.get(job.name)) is not None:
             own = changes_of(evolve(was, service=job.service), job, paths)
             changes[job.name] = changes_of(was.service, job.service, paths) + own

@@ -178,7 +178,7 @@ async def _job_secrets(client: Client, before: View, spec: StackSpec) -> list[st
     view = await client.read(*HISTORY, Table.SECRETS, Table.KEPT_FILES)
     if (good := last_succeeded(revisions_of(view, spec.name))) is None:
         return []
-    of_services = {use.source for one in good.spec.services for use in one.task.files}
+    of_services = {use.source for service in good.spec.services for use in service.task.files}
     own = (file.use for file in good.files if file.is_own and file.name not in of_services)
     return replaced_secrets(view, own, ())
 
@@ -284,7 +284,7 @@ async def add_rollback_hint(
 
 def _may_be_cause(view: View, goal: WaitGoal, good: StackRevision) -> bool:
     """Return whether the changes since the good revision may be what keeps a slot from running."""
-    former = {one.name: one for one in good.spec.services}
+    former = {spec.name: spec for spec in good.spec.services}
     unscaled = good.note.without_replicas
     for slot in progress(view, goal):
         service = view.service_named(slot.service)
@@ -318,7 +318,10 @@ def migration_notes(
                 row
                 for row in reversed(deploys)
                 if row.number <= target.number
-                if any(one.name == old.name and one.task == old.task for one in row.spec.services)
+                if any(
+                    service.name == old.name and service.task == old.task
+                    for service in row.spec.services
+                )
             )
             origin = next(origins, target)
             was_given_up = origin.outcome is RevisionOutcome.ROLLED_BACK

@@ -151,16 +151,16 @@ async def plan_rollback(
                 f"meshswarm rollback -p {stack} --to {latest}"
             )
         )
-    present = (one.spec for one in view.services_of(stack))
+    present = (service.spec for service in view.services_of(stack))
     for line in () if with_data else migration_notes(view, target, spec, present):
         tell(note(line))
-    command = evolve(command, empties_newer=any(newer_volumes(*one) for one in data))
+    command = evolve(command, empties_newer=any(newer_volumes(*pair) for pair in data))
     return PlannedRollback(
         command=evolve(command, snapshots={row.id: kept.name for row, kept in data}),
         spec=spec,
-        secrets=secrets or tuple(f"in the login of {one}" for one in logins),
+        secrets=secrets or tuple(f"in the login of {login}" for login in logins),
         groups=tuple(row for row, _ in data),
-        loss="; ".join(loss_in_words(*one) for one in data),
+        loss="; ".join(loss_in_words(*pair) for pair in data),
         emptiness=empty_volumes.empty_volumes(view, spec.services),
     )
 
@@ -203,7 +203,7 @@ async def roll_back(
         made = number_of(await client.read(Table.STACKS), name)
     for row in plan.groups:
         await follow(client, row, switched(row), wait_s, record)
-    gone = frozenset(one for one, effect in effects if effect == "removed")
+    gone = frozenset(service for service, effect in effects if effect == "removed")
     await wait(client, evolve(goal_of(plan.spec), gone=gone), wait_s, record)
     record(info(runs_again(name, number, made)))
     return record.result

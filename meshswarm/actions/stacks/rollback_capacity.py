@@ -22,14 +22,14 @@ def lack_for_stack(
     volumes = {name for row in rows if row.primary == node_id for name in row.volumes}
     specs = {spec.name: spec for spec in stack.services}
     present = tasks_beside(view, node_id, volumes, with_mains=False)
-    renewed = [one for one in present if one.is_live and one.service_name in specs]
+    renewed = [task for task in present if task.is_live and task.service_name in specs]
     raised = inherited(stack.services, rows)
     ranks = {name: raised.get(name, spec.priority) for name, spec in specs.items()}
-    databases = (one.service_name for one in renewed if specs[one.service_name].standby)
+    databases = (task.service_name for task in renewed if specs[task.service_name].standby)
     priority = min((ranks[name] for name in databases), default=0)
     spared = (view.service_ids.get(name) for name, rank in ranks.items() if rank >= priority)
     outranks = lesser(view, priority).difference(spared)
-    leaving = {*(one.id for one in renewed), *preemptible(view, node_id, outranks)}
+    leaving = {*(task.id for task in renewed), *preemptible(view, node_id, outranks)}
 
     def shrinks(task: Task) -> bool:
         spec, old = specs.get(task.service_name), view.spec_of(task).task
@@ -40,11 +40,11 @@ def lack_for_stack(
 
     def anew(tasks: Collection[Task]) -> Unit:
         return Unit(
-            tasks=tuple((one.service_name, specs[one.service_name].task) for one in tasks),
-            slots=frozenset((one.service_name, slot_of(one)) for one in tasks),
+            tasks=tuple((task.service_name, specs[task.service_name].task) for task in tasks),
+            slots=frozenset((task.service_name, slot_of(task)) for task in tasks),
         )
 
-    names = (one.spec.name for one in view.services_of(stack.name))
+    names = (service.spec.name for service in view.services_of(stack.name))
     removed = Unit(slots=frozenset((name, ANY_SLOT) for name in names if name not in specs))
     shrunk = anew(list(filter(shrinks, view.tasks_on(node_id))))
     return shortage(view, anew(renewed), node_id, outranks, [removed, shrunk])

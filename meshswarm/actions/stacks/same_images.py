@@ -47,7 +47,7 @@ class Comparer:
         """Return whether both digests mean one image for each architecture that may run it."""
         service = self.view.service_named(spec.name)
         tasks = self.view.tasks_of(service.id) if service else ()
-        used = [one.node_id for one in sorted(tasks, key=lambda x: not x.is_live)]
+        used = [task.node_id for task in sorted(tasks, key=lambda x: not x.is_live)]
         suited, able = suited_nodes(self.view, spec, used), engine_nodes(self.view)
         chosen: dict[str, Node] = {}
         for node in sorted(suited, key=lambda x: (x not in able, [*used, x.id].index(x.id))):
@@ -68,7 +68,7 @@ async def kept_digests(
     The nodes may pull images for `pull_s` seconds. With None, they pull nothing.
     """
     kept: dict[str, str] = {}
-    digests = ((one, present_digest(before, one), one.task.image_digest) for one in specs)
+    digests = ((spec, present_digest(before, spec), spec.task.image_digest) for spec in specs)
     if moved := [(spec, old, new) for spec, old, new in digests if old and new and old != new]:
         view = await client.read(*TABLES)
         comparer = Comparer(client, view, tell, may_pull=pull_s is not None)

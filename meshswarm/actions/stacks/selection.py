@@ -21,7 +21,7 @@ def selected(stack: StackSpec, names: Iterable[str], *, with_needed: bool) -> fr
 
     :raises NotFound: if the file lacks one of the names.
     """
-    specs, prefix = {one.name: one for one in specs_of(stack)}, f"{stack.name}_"
+    specs, prefix = {spec.name: spec for spec in specs_of(stack)}, f"{stack.name}_"
     waiting = [name if name in specs else prefix + name for name in names]
     if unknown := [name for name in waiting if name not in specs]:
         raise NotFound(
@@ -33,7 +33,7 @@ def selected(stack: StackSpec, names: Iterable[str], *, with_needed: bool) -> fr
         if (name := waiting.pop()) in specs and name not in found:
             found.add(name)
             if with_needed:
-                waiting += [one.service for one in specs[name].depends_on]
+                waiting += [dependency.service for dependency in specs[name].depends_on]
                 waiting += filter(None, [specs[name].task.main_service])
     return frozenset(found)
 
@@ -44,16 +44,20 @@ def part_of(stack: StackSpec, only: Collection[str]) -> StackSpec:
         return stack
     return evolve(
         stack,
-        services=tuple(one for one in stack.services if one.name in only),
-        jobs=tuple(one for one in stack.jobs if one.name in only),
+        services=tuple(service for service in stack.services if service.name in only),
+        jobs=tuple(job for job in stack.jobs if job.name in only),
     )
 
 
 def scaled(loaded: Loaded, counts: Iterable[tuple[str, int]]) -> Loaded:
     """Return the project as if its file gave these services these numbers of replicas."""
     wanted = {x: n for name, n in counts for x in selected(loaded.spec, [name], with_needed=False)}
-    able = (one for one in loaded.spec.services if not (one.mode.is_global or one.autoscale))
-    if fixed := sorted(wanted.keys() - {one.name for one in able}):
+    able = (
+        service
+        for service in loaded.spec.services
+        if not (service.mode.is_global or service.autoscale)
+    )
+    if fixed := sorted(wanted.keys() - {service.name for service in able}):
         raise Invalid(
             f"{fixed[0]} is global, autoscaled or a job, so --scale cannot set its replicas"
         )
@@ -64,8 +68,8 @@ def scaled(loaded: Loaded, counts: Iterable[tuple[str, int]]) -> Loaded:
 
 def builds_for(loaded: Loaded, only: Collection[str]) -> tuple[Build, ...]:
     """Return the builds of the images that these services run; all builds if none is named."""
-    images = {one.task.image for one in specs_of(part_of(loaded.spec, only))}
-    return tuple(one for one in loaded.builds if not only or images & {*one.recipe.names})
+    images = {spec.task.image for spec in specs_of(part_of(loaded.spec, only))}
+    return tuple(build for build in loaded.builds if not only or images & {*build.recipe.names})
 
 
 def with_rest(view: View, stack: StackSpec, only: Collection[str]) -> StackSpec:
@@ -73,20 +77,26 @@ def with_rest(view: View, stack: StackSpec, only: Collection[str]) -> StackSpec:
     if not only:
         return stack
     part = part_of(stack, only)
-    chosen = (_without_absent(one, {*only, *view.service_ids}) for one in part.services)
-    services = (one.spec for one in view.services_of(stack.name) if not is_of_job(view, one))
-    jobs = (one.spec for one in jobs_of(view, stack.name))
+    chosen = (_without_absent(service, {*only, *view.service_ids}) for service in part.services)
+    services = (
+        service.spec for service in view.services_of(stack.name) if not is_of_job(view, service)
+    )
+    jobs = (job.spec for job in jobs_of(view, stack.name))
     return evolve(
         stack,
-        services=(*chosen, *(one for one in services if one.name not in only)),
-        jobs=(*part.jobs, *(one for one in jobs if one.name not in only)),
+        services=(*chosen, *(service for service in services if service.name not in only)),
+        jobs=(*part.jobs, *(job for job in jobs if job.name not in only)),
     )
 
 
 def _without_absent(spec: ServiceSpec, present: Collection[str]) -> ServiceSpec:
     """Drop the dependencies that `--no-deps` leaves undeployed. The next whole deploy adds them."""
     needed = {*present, spec.task.main_service}
-    kept = (one for one in spec.depends_on if one.service in needed or not one.is_required)
+    kept = (
+        dependency
+        for dependency in spec.depends_on
+        if dependency.service in needed or not dependency.is_required
+    )
     return evolve(spec, depends_on=tuple(kept))
 
 
@@ -95,16 +105,18 @@ def narrowed(view: View, loaded: Loaded, only: Collection[str]) -> Loaded:
     specs = specs_of(part_of(loaded.spec, only))
     used = {(use.kind, use.source) for spec in specs for use in spec.task.files}
     used |= {(FileKind.SECRET, name) for spec in specs for name in tls_secrets(spec)}
-    files = tuple(one for one in loaded.files if (one.kind, one.name) in used)
+    files = tuple(content for content in loaded.files if (content.kind, content.name) in used)
     present = view.stacks.get(loaded.spec.name)
 
     def own(kind: FileKind, had: Iterable[str]) -> tuple[str, ...]:
-        return tuple(dict.fromkeys((*had, *(one.name for one in files if one.kind is kind))))
+        return tuple(
+            dict.fromkeys((*had, *(content.name for content in files if content.kind is kind)))
+        )
 
     spec = evolve(
         with_rest(view, loaded.spec, only),
         configs=own(FileKind.CONFIG, present.configs if present else ()),
         secrets=own(FileKind.SECRET, present.secrets if present else ()),
     )
-    taken = tuple(one for one in loaded.taken if any(part in files for part in one.contents))
+    taken = tuple(taken for taken in loaded.taken if any(part in files for part in taken.contents))
     return evolve(loaded, spec=spec, files=files, taken=taken)

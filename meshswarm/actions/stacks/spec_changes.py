@@ -107,19 +107,19 @@ def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, objec
     if path == ("task", "files"):
         return {(FILES, name): uses for name, uses in _named_files(part, paths).items()}
     if path == ("task", "mounts"):
-        large = [one for one in part if one.kind is MountKind.PROJECT]
-        others = [one for one in part if one not in large]
+        large = [item for item in part if item.kind is MountKind.PROJECT]
+        others = [item for item in part if item not in large]
         named: dict[Path, object] = {
-            (FILES, f"{one.project_path} at {one.target}"): one for one in large
+            (FILES, f"{item.project_path} at {item.target}"): item for item in large
         }
         return {path: plain(others), **named}
     if path == ("autoscale",) and part is not None:
         inner = attrs.asdict(part, recurse=False).items()
-        return {k: v for name, one in inner for k, v in _values(one, (*path, name), paths).items()}
+        return {k: v for name, key in inner for k, v in _values(key, (*path, name), paths).items()}
     if path == ("autoscale", "targets"):
-        return {("autoscale", "target", one.metric.value): str(one) for one in part}
+        return {("autoscale", "target", item.metric.value): str(item) for item in part}
     if path == ("autoscale", "schedule"):
-        return {(*path, str(number)): str(one) for number, one in enumerate(part, start=1)}
+        return {(*path, str(number)): str(item) for number, item in enumerate(part, start=1)}
     return dict(_leaves(plain(part), path))
 
 

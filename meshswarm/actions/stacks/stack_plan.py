@@ -166,17 +166,19 @@ def _replaced(before: View, old: Service, new: Service, is_rebuilt: bool) -> int
 def _changes_pool(before: View, old: Service, new: Service) -> bool:
     """Return whether the service restarts because its volumes enter or leave the volume pool."""
     is_in_pool = any(name in groups_by_volume(before) for name in volumes_in(old.spec, 1))
-    was, now = (one.spec.standby and one.spec.standby.streams for one in (old, new))
+    was, now = (service.spec.standby and service.spec.standby.streams for service in (old, new))
     return (was is not None) == is_in_pool and was != now
 
 
 def _tasks(forecast: ServiceForecast) -> tuple[PlannedTask, ...]:
     """Return the tasks that move to another node, and those that no node takes."""
-    moved = [PlannedTask(slot=one.slot, node=one.to_node) for one in forecast.moved if one.to_node]
+    moved = [
+        PlannedTask(slot=move.slot, node=move.to_node) for move in forecast.moved if move.to_node
+    ]
     waiting = [
-        PlannedTask(slot=one.slot, node=None, message=one.message or one.reason)
-        for one in forecast.down
-        if not one.was_down or one.is_new or not forecast.wanted_before
+        PlannedTask(slot=outage.slot, node=None, message=outage.message or outage.reason)
+        for outage in forecast.down
+        if not outage.was_down or outage.is_new or not forecast.wanted_before
     ]
     if forecast.held_up and not waiting:
         waiting = [PlannedTask(slot=forecast.name, node=None, message=forecast.held_up)]

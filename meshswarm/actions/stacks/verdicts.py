@@ -46,7 +46,9 @@ async def verdicts_of(
         with suppress(TimeoutError):  # a manager is silent, so the default settings are assumed
             async with asyncio.timeout(ANSWER_S):
                 answers = await client.statuses()
-    lags = {key: one.lag_ms for key, one in (await copy_statuses(client, view, ANSWER_S)).items()}
+    lags = {
+        key: status.lag_ms for key, status in (await copy_statuses(client, view, ANSWER_S)).items()
+    }
     question = evolve(question_of(view, answers), commands=commands, lags=lags)
 
     def judge() -> list[Verdict]:
@@ -57,4 +59,6 @@ async def verdicts_of(
         return await asyncio.to_thread(judge)
     except Exception:  # a fault of the model must neither fail a deploy nor hide the status
         log.exception("the forecast for the verdicts has failed")
-        return [Verdict(stack=one, outcome=Survival.UNKNOWN) for one in sorted(only or view.stacks)]
+        return [
+            Verdict(stack=stack, outcome=Survival.UNKNOWN) for stack in sorted(only or view.stacks)
+        ]

@@ -118,7 +118,9 @@ def _has_failed_for_good(view: View, service: Service) -> bool:
 
 def _stays_failed(service: Service, slot: Slot) -> bool:
     """Return whether the slot's last task of the current revision has failed for good."""
-    tried = evolve(slot, tasks=tuple(one for one in slot.tasks if one.revision == service.revision))
+    tried = evolve(
+        slot, tasks=tuple(task for task in slot.tasks if task.revision == service.revision)
+    )
     if tried.latest is None or tried.live is not None or tried.stopping:
         return False
     is_over = stays_down(tried, restart_of(service, service.spec.task), service.revision)
@@ -151,10 +153,10 @@ async def wake_users(
     """
     view = await client.read(Table.SERVICES)
     users = {
-        service.spec.name: bool(one.digest)
+        service.spec.name: bool(image.digest)
         for service in view.services.values()
-        for one in images_needed(service.spec.task)
-        if (one.digest == digest if one.digest else familiar(one.image) == familiar(name))
+        for image in images_needed(service.spec.task)
+        if (image.digest == digest if image.digest else familiar(image.image) == familiar(name))
     }
     if not users:
         return
@@ -173,9 +175,9 @@ def _lacked_image(view: View, name: str) -> bool:
     if service is None:
         return False
     rollout = view.rollouts.get(service.id)
-    lacking = [one for one in view.tasks_of(service.id) if one.status.reason in _WITHOUT_IMAGE]
+    lacking = [task for task in view.tasks_of(service.id) if task.status.reason in _WITHOUT_IMAGE]
     if rollout is not None and rollout.has_failed:
-        return any(one.created_at_ms >= rollout.started_at_ms for one in lacking)
+        return any(task.created_at_ms >= rollout.started_at_ms for task in lacking)
     return bool(lacking and waiting(view, (name,)))
 
 

@@ -34,10 +34,10 @@ async def copy_statuses(client: Client, view: View, limit_s: float | None = None
 
     `view` needs the nodes and the volume groups. Without a group, no node is asked.
     """
-    ids = {one.node_id for row in view.volume_sets.values() for one in row.standbys}
-    nodes = (view.nodes[one] for one in ids if one in view.nodes)
+    ids = {standby.node_id for row in view.volume_sets.values() for standby in row.standbys}
+    nodes = (view.nodes[node_id] for node_id in ids if node_id in view.nodes)
     answers, _ = await ask_nodes(client, nodes, STATUS, dict[str, CopyStatus], limit_s)
-    return {(key, on): one for on, found in answers.items() for key, one in found.items()}
+    return {(key, on): status for on, found in answers.items() for key, status in found.items()}
 
 
 async def retained_data(
@@ -46,7 +46,7 @@ async def retained_data(
     """Return the nodes' retained data, the newest first, and why others gave no answer."""
     nodes = (node for node in view.nodes.values() if has_pool(node))
     answers, silent = await ask_nodes(client, nodes, LIST_RETAINED, list[RetainedData])
-    found = [(view.nodes[on], one) for on, own in answers.items() for one in own]
+    found = [(view.nodes[on], address) for on, own in answers.items() for address in own]
     return sorted(found, key=lambda pair: (-pair[1].at_ms, pair[0].name)), silent
 
 

@@ -166,7 +166,7 @@ def _shape(spec: ServiceSpec) -> TaskSpec:
         command=task.command,
         environment={name: text for name, text in task.environment.items() if name == "PGDATA"},
         mounts=task.mounts,
-        files=tuple(evolve(one, version=Version(0)) for one in task.files),
+        files=tuple(evolve(use, version=Version(0)) for use in task.files),
     )
 
 

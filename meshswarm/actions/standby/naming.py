@@ -31,14 +31,14 @@ def named(
     """
     if not can_get_names(spec):
         return spec
-    paths = [one.target for one in unnamed(spec.task, image.paths) if not one.read_only]
+    paths = [mount.target for mount in unnamed(spec.task, image.paths) if not mount.read_only]
     if data := posixpath.normpath(spec.task.environment.get("PGDATA") or image.pgdata).strip("."):
-        volumes = (one.target for one in spec.task.mounts if one.kind is MountKind.VOLUME)
-        used = max((one for one in (*paths, *volumes) if is_within(data, one)), default="")
+        volumes = (mount.target for mount in spec.task.mounts if mount.kind is MountKind.VOLUME)
+        used = max((source for source in (*paths, *volumes) if is_within(data, source)), default="")
         if standby is None:
-            paths = [one for one in paths if one == used or not is_within(one, POSTGRES_HOME)]
+            paths = [path for path in paths if path == used or not is_within(path, POSTGRES_HOME)]
         elif standby.streams:  # beside a named volume, a check refuses the mistaken mount
-            paths = [one for one in paths if one == used and not volumes_in(spec, 1)]
+            paths = [path for path in paths if path == used and not volumes_in(spec, 1)]
     elif standby and standby.streams:
         paths = []
     for path, name in dict(_outdated(view, spec, paths)).items():
@@ -58,7 +58,7 @@ def with_former_names(view: View, spec: ServiceSpec, image: Declared) -> Service
 
 def left_by_down(view: View, spec: ServiceSpec) -> list[str]:
     """Return the removed service's volumes that seem to have given names, and are not mounted."""
-    rows = (one for one in view.held_volumes.values() if one.service == spec.name)
+    rows = (held for held in view.held_volumes.values() if held.service == spec.name)
     return [
         name
         for held in (() if view.service_named(spec.name) else rows)
@@ -70,8 +70,10 @@ def left_by_down(view: View, spec: ServiceSpec) -> list[str]:
 def _outdated(view: View, spec: ServiceSpec, paths: list[str]) -> Iterator[tuple[str, str]]:
     """Yield each path whose name an earlier stack has used, while the slot has unnamed data."""
     present = view.service_named(spec.name)
-    mounted = {one.target for one in present.spec.task.mounts if one.source} if present else ()
-    for held in (one for one in view.held_volumes.values() if one.service == spec.name):
+    mounted = (
+        {mount.target for mount in present.spec.task.mounts if mount.source} if present else ()
+    )
+    for held in (row for row in view.held_volumes.values() if row.service == spec.name):
         for path in paths if unnamed_home(view, held) else ():
             if path not in mounted and (
                 name := given_name(spec.name, path, held.slot)

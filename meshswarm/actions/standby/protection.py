@@ -72,18 +72,24 @@ async def with_declared(
     if loaded.is_settled:
         return loaded
     view = await client.read(*before.TABLES)
-    names = {one.name for one in _to_protect(view, loaded) if can_get_names(one)}
-    specs = [one for one in loaded.spec.services if one.name in names or left_by_down(view, one)]
-    if not (specs := [one for one in specs if one.name in (only or [one.name])]):
+    names = {service.name for service in _to_protect(view, loaded) if can_get_names(service)}
+    specs = [
+        service
+        for service in loaded.spec.services
+        if service.name in names or left_by_down(view, service)
+    ]
+    if not (specs := [service for service in specs if service.name in (only or [service.name])]):
         return loaded
     digests, _ = await resolve_digests(client, specs, resolve)
-    specs = [pinned(one, digests[one.name]) for one in specs]
+    specs = [pinned(service, digests[service.name]) for service in specs]
     found = await declared_volumes(client, loaded.spec.name, specs, pull_s, tell)
-    for spec in (one for one in specs if pull_s and one.name not in found):
+    for spec in (service for service in specs if pull_s and service.name not in found):
         if left := left_by_down(view, spec):
             said = f"no node could inspect {spec.task.image}, so {spec.name} would start without"
             raise Unavailable(f"{said} {listed(left, most=MOST_NAMED)}", hint="try again")
-    if unknown := sorted({str(one.task.image) for one in specs if one.name not in found}):
+    if unknown := sorted(
+        {str(service.task.image) for service in specs if service.name not in found}
+    ):
         said = f"no node could inspect {listed(unknown, most=MOST_NAMED)}, so a new `VOLUME` there"
         then = "gets its standby only at the next deploy" if pull_s else "is not part of this plan"
         tell(note(f"{said} {then}"))
@@ -95,7 +101,7 @@ async def settled(client: Client, loaded: Loaded, tell: Tell) -> Loaded:
     if loaded.is_settled:
         return loaded
     view = await client.read(*before.TABLES)
-    keyed = {one.name for one in specs_of(loaded.spec) if one.standby}
+    keyed = {service.name for service in specs_of(loaded.spec) if service.standby}
     for spec in protected(view, loaded, ignore).spec.services:
         if spec.standby == STREAM and spec.name not in keyed and _recorded(view, spec) is None:
             try:
@@ -112,7 +118,7 @@ def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True
         return loaded
     images = defaultdict(Declared, loaded.declared)
     stack = with_services(loaded.spec, lambda x: with_former_names(view, x, images[x.name]))
-    names = {one.name for one in _to_protect(view, loaded)}
+    names = {spec.name for spec in _to_protect(view, loaded)}
 
     def with_names(spec: ServiceSpec, standby: StandbyPolicy | None, tell: Tell) -> ServiceSpec:
         return named(view, spec, images[spec.name], standby, tell) if spec.name in names else spec
@@ -122,20 +128,24 @@ def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True
     if (origin := origin_of(view, loaded)) is None:
         return evolve(loaded, spec=trial, is_settled=True)
     loaded = evolve(loaded, spec=trial)
-    written = {one.name: one for one in specs_of(with_kept_replicas(view, loaded))}
-    with_data = [one for one in written.values() if _writes_volumes(one)]
-    open_ = [one for one in with_data if not one.standby and one.name not in loaded.exempt]
-    is_alone = sum(one.name not in loaded.exempt for one in with_data) == 1
+    written = {spec.name: spec for spec in specs_of(with_kept_replicas(view, loaded))}
+    with_data = [spec for spec in written.values() if _writes_volumes(spec)]
+    open_ = [spec for spec in with_data if not spec.standby and spec.name not in loaded.exempt]
+    is_alone = sum(spec.name not in loaded.exempt for spec in with_data) == 1
     # A standby stays until the file ends it, even if the checks then refuse the deploy.
     firm = {spec.name for spec in open_ if _recorded(view, spec) is not None}
     chosen = {
-        one.name: evolve(one, standby=_kind_for(view, one, may_stream and is_alone))
-        for one in open_
-        if one.name in firm or _can_have_one(view, one, tell)
+        spec.name: evolve(spec, standby=_kind_for(view, spec, may_stream and is_alone))
+        for spec in open_
+        if spec.name in firm or _can_have_one(view, spec, tell)
     }
-    for one in written.values():
-        if one not in with_data and one.name not in loaded.exempt and _has_other_data(one):
-            _can_have_one(view, one, tell)
+    for service in written.values():
+        if (
+            service not in with_data
+            and service.name not in loaded.exempt
+            and _has_other_data(service)
+        ):
+            _can_have_one(view, service, tell)
     written |= {name: chosen.pop(name) for name in firm}
     chosen = _without_faults(view, stack.name, written, chosen, tell)
     specs = _joined(view, stack.name, written | chosen, tell)
@@ -150,7 +160,7 @@ def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True
     stack = evolve(
         stack,
         services=tuple(map(marked, stack.services)),
-        jobs=tuple(evolve(one, service=marked(one.service)) for one in stack.jobs),
+        jobs=tuple(evolve(job, service=marked(job.service)) for job in stack.jobs),
     )
     return evolve(loaded, spec=stack, is_settled=True)
 
@@ -169,11 +179,15 @@ def origin_of(view: View, loaded: Loaded) -> Protection | None:
 def _to_protect(view: View, loaded: Loaded) -> list[ServiceSpec]:
     """Return the services that have a standby, or that get one if they have data."""
     is_whole, services = origin_of(view, loaded) is not None, loaded.spec.services
-    return [one for one in services if one.standby or (is_whole and one.name not in loaded.exempt)]
+    return [
+        service
+        for service in services
+        if service.standby or (is_whole and service.name not in loaded.exempt)
+    ]
 
 
 def _writes_volumes(spec: ServiceSpec) -> bool:
-    written = tuple(one for one in spec.task.mounts if not one.read_only)
+    written = tuple(mount for mount in spec.task.mounts if not mount.read_only)
     own = evolve(spec, task=evolve(spec.task, mounts=written))
     return spec.backup is None and not spec.mode.is_global and bool(volumes_in(own, 1))
 
@@ -185,7 +199,7 @@ def _has_other_data(spec: ServiceSpec) -> bool:
 
 def _recorded(view: View, spec: ServiceSpec) -> StandbyPolicy | None:
     """Return the standby that an earlier deploy has chosen. Volumes keep theirs after `down`."""
-    if present := next((one for one in specs_in(view) if one.name == spec.name), None):
+    if present := next((service for service in specs_in(view) if service.name == spec.name), None):
         return present.standby if protection_of([present]) else None
     rows = filter(None, map(groups_by_volume(view).get, volumes_in(spec, 1)))
     return next((row.policy for row in rows), None)
@@ -236,16 +250,16 @@ def _choices_at_fault(
 def _joined(view: View, stack: str, specs: Specs, tell: Tell) -> Mapping[str, ServiceSpec]:
     """Return the specs with one group for all snapshots, if their services can share a node."""
     joint = {
-        name: evolve(one, standby=evolve(one.standby, is_joint=True))
-        for name, one in specs.items()
-        if one.standby and not one.standby.streams and most_replicas(one) <= 1
+        name: evolve(spec, standby=evolve(spec.standby, is_joint=True))
+        for name, spec in specs.items()
+        if spec.standby and not spec.standby.streams and most_replicas(spec) <= 1
     }
-    was_joint = {one.name for one in specs_in(view) if one.standby and one.standby.is_joint}
+    was_joint = {spec.name for spec in specs_in(view) if spec.standby and spec.standby.is_joint}
     if len(joint) < 2 or not (why := _why_apart(view, stack, specs | joint, [*joint.values()])):
         return specs | joint
     who = listed(sorted(joint), most=MOST_NAMED)
     tell(warning(f"the data of {who} is not copied at one moment: {why}"))
-    return specs | {name: one for name, one in joint.items() if name in was_joint}
+    return specs | {name: spec for name, spec in joint.items() if name in was_joint}
 
 
 def _why_apart(view: View, stack: str, specs: Specs, joint: Sequence[ServiceSpec]) -> str:
@@ -257,9 +271,9 @@ def _why_apart(view: View, stack: str, specs: Specs, joint: Sequence[ServiceSpec
         return error.message
     for _, fault in new_faults(view, everyone, gone):
         return fault.message
-    unit = Unit(tasks=tuple((one.name, one.task) for one in joint if not one.mode.is_job))
+    unit = Unit(tasks=tuple((spec.name, spec.task) for spec in joint if not spec.mode.is_job))
     alone = [Unit(tasks=(task,)) for task in unit.tasks]
-    if all(_has_node(view, one) for one in alone) and not _has_node(view, unit):
+    if all(_has_node(view, unit) for unit in alone) and not _has_node(view, unit):
         return "no node has the capacity for all of them"
     return ""
 

@@ -89,10 +89,12 @@ async def replayed(
 ) -> AsyncIterator[None]:
     """Let the primaries of streamed volume groups have these snapshots ready during the block."""
     async with AsyncExitStack() as stack:
-        for row, name in (one for one in snapshots if one[0].policy.streams):
+        for row, name in (snapshot for snapshot in snapshots if snapshot[0].policy.streams):
             view, kept = await client.read(Table.BACKUPS, Table.SERVICES), find_kept(row, name)
             saved = view.backups[kept.backup].parts if kept.backup in view.backups else ()
-            if not (parts := tuple(one for one in saved if one.name in row.names and one.snapshot)):
+            if not (
+                parts := tuple(part for part in saved if part.name in row.names and part.snapshot)
+            ):
                 raise Conflict(f"the backup for this snapshot of {row.title} is gone")
             service = view.service_named(row.stream.service)
             plan = Restore(
@@ -133,7 +135,7 @@ async def restore(
 def volume_groups_of_stack(view: View, stack: str) -> list[VolumeGroup]:
     """Return the volume groups with which a service or job of the stack moves."""
     rows = (row for row in sorted_groups(view) if row.names)
-    return [row for row in rows if any(one.stack == stack for one in members_of(view, row))]
+    return [row for row in rows if any(member.stack == stack for member in members_of(view, row))]
 
 
 def is_release(view: View, spec: ServiceSpec, versions: Mapping[str, Version]) -> bool:
@@ -149,8 +151,8 @@ def is_release(view: View, spec: ServiceSpec, versions: Mapping[str, Version]) -
 def keeps_standby(row: VolumeGroup, specs: Iterable[ServiceSpec]) -> bool:
     """Return whether the group remains, with its snapshots, once its stack has these specs."""
     own = [spec for spec in specs if spec.name in row.services]
-    is_alike = any(one.standby for one in own) and bool(streamed(own)) == row.policy.streams
-    return is_alike or not any(volumes_in(one, 1) for one in own)
+    is_alike = any(spec.standby for spec in own) and bool(streamed(own)) == row.policy.streams
+    return is_alike or not any(volumes_in(spec, 1) for spec in own)
 
 
 async def before_deploy(
@@ -185,7 +187,7 @@ async def before_update(
 ) -> None:
     """Snapshot the groups whose services get other tasks. A failure is only a warning, since an
     update by hand may be the repair."""
-    changed = {one.name: one for one in specs if view.volume_sets and is_release(view, one, {})}
+    changed = {spec.name: spec for spec in specs if view.volume_sets and is_release(view, spec, {})}
     for row in sorted_groups(view):
         if names := [name for name in row.services if name in changed]:
             stack, label = changed[names[0]].stack or "", f"before an update of {names[0]}"
@@ -209,8 +211,8 @@ async def _before_release(
     command = KeepSnapshot(id=row.id, label=label, stack_revision=1)
     if (revision := latest_revision(view, stack)) is not None:
         recorded = {spec.name: spec.task for spec in revision.spec.services}
-        members = (one for one in members_of(view, row) if one.name in recorded)
-        if all(is_as_asked(recorded[one.name], one.task) for one in members):
+        members = (member for member in members_of(view, row) if member.name in recorded)
+        if all(is_as_asked(recorded[member.name], member.task) for member in members):
             command = evolve(command, stack=stack, stack_revision=revision.number)
     name = snapshot_name(row, await keep(client, view, row, command))
     tell(info(f"took a snapshot of {row.title}: {name}"))
@@ -226,21 +228,21 @@ def snapshots_for(
     found = []
     # A volume group outlasts `stack rm`, after which the numbers of revisions begin again.
     revisions = revisions_of(view, stack.name)
-    began_ms = {one.number: one.created_at_ms for one in revisions}
+    began_ms = {revision.number: revision.created_at_ms for revision in revisions}
     for row in volume_groups_of_stack(view, stack.name):
         own = {
-            one.stack_revision: one
-            for one in row.kept
-            if one.stack == stack.name
-            and one.is_taken
-            and one.at_ms >= began_ms.get(one.stack_revision, math.inf)
+            snapshot.stack_revision: snapshot
+            for snapshot in row.kept
+            if snapshot.stack == stack.name
+            and snapshot.is_taken
+            and snapshot.at_ms >= began_ms.get(snapshot.stack_revision, math.inf)
         }
         own |= {
-            revision.number: one
+            revision.number: snapshot
             for revision in revisions
-            for one in row.kept
-            if one.is_taken and one.label == BEFORE_DEPLOY
-            if 0 < revision.found_at_ms <= one.at_ms <= revision.created_at_ms
+            for snapshot in row.kept
+            if snapshot.is_taken and snapshot.label == BEFORE_DEPLOY
+            if 0 < revision.found_at_ms <= snapshot.at_ms <= revision.created_at_ms
         }
         if number not in own or not keeps_standby(row, stack.services):
             raise Conflict(
@@ -248,7 +250,9 @@ def snapshots_for(
                 details=_revisions_in_words(own),
                 hint="meshswarm backup ls",
             )
-        protected = {name for one in stack.services if one.standby for name in volumes_in(one, 1)}
+        protected = {
+            name for service in stack.services if service.standby for name in volumes_in(service, 1)
+        }
         if joined := sorted(protected.intersection(newer_volumes(row, own[number]))):
             raise Conflict(
                 f"{joined[0]} changed its volume group after revision {number}, and would be empty",
@@ -264,7 +268,9 @@ def snapshots_for(
 
 
 def _revisions_in_words(numbers: Collection[int]) -> list[str]:
-    return [f"it has one for {listed([str(one) for one in sorted(numbers)])}"] if numbers else []
+    return (
+        [f"it has one for {listed([str(number) for number in sorted(numbers)])}"] if numbers else []
+    )
 
 
 async def drop(client: Client, volume: str, name: str) -> Outcome:

@@ -206,7 +206,7 @@ def _check_target(view: View, row: VolumeGroup, target: Node, cannot: str, *, fo
     if bound_by(view, target.id, row.volumes):
         raise Conflict(f"{cannot}, which has other data of that name", hint="meshswarm volume ls")
     slots = bound_by(view, row.primary, row.volumes)
-    if not force and (unnamed := [one.key for one in slots if one.unnamed_of in view.services]):
+    if not force and (unnamed := [held.key for held in slots if held.unnamed_of in view.services]):
         raise Conflict(
             f"the unnamed volumes of {listed(unnamed)} cannot move",
             hint="with --force their data is deleted, and the tasks start with new ones",
@@ -278,15 +278,15 @@ async def _best_copy(client: Client, view: View, row: VolumeGroup) -> tuple[Node
     may_run = not is_lost(view, row.primary) or is_deputised(view, row) or row.may_have_other_writer
     statuses = await copy_statuses(client, view) if may_run else {}
     copies = [
-        (copied_ms(row, status.snapshot), one.node_id)
-        for one in takers_of(view, row)
-        if (status := statuses.get((row.id, one.node_id))) is not None and status.snapshot
+        (copied_ms(row, status.snapshot), standby.node_id)
+        for standby in takers_of(view, row)
+        if (status := statuses.get((row.id, standby.node_id))) is not None and status.snapshot
     ]
     if not copies:
         way = prospect_of(view, row)
         raise Conflict(f"no standby is ready to take {row.title} over yet", details=[str(way)])
     after_ms, node_id = max(copies)
-    if row.stream.sync in {one for _, one in copies}:
+    if row.stream.sync in {node_id for _, node_id in copies}:
         node_id = row.stream.sync
     if not row.policy.streams:
         return node_id, writes_in_words(None, after_ms)
@@ -302,7 +302,7 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
         raise _no_failback(view, row)
     kept, _ = await retained_data(client, view)
     if (lost.source, row.id, lost.epoch) not in {
-        (on.id, one.group_id, one.epoch) for on, one in kept
+        (on.id, retained.group_id, retained.epoch) for on, retained in kept
     }:
         raise Conflict(
             f"{name_of(view, lost.source)} no longer has its data of {row.title}",
@@ -315,7 +315,7 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
 def _no_failback(view: View, row: VolumeGroup) -> Conflict:
     """Return the error that says why the group cannot return to a lost primary's data now."""
     cannot, hint = f"{row.title} has no takeover to undo", "meshswarm backup ls"
-    last = next((one for one in row.history[::-1] if one.kind is TakeoverKind.LOST), None)
+    last = next((switch for switch in row.history[::-1] if switch.kind is TakeoverKind.LOST), None)
     if last is None:
         return Conflict(f"{cannot}: no node was lost with it", hint=hint)
     if not row.failback_epoch and not (row.is_lost and not can_start_groups(view, last.source)):

@@ -41,7 +41,9 @@ async def sights_of(
             silent.append(node.name)
 
     nodes = view.servers()
-    await on_each((one for one in nodes if one.description.runtimes != (RuntimeKind.PROCESS,)), ask)
+    await on_each(
+        (node for node in nodes if node.description.runtimes != (RuntimeKind.PROCESS,)), ask
+    )
     return sights, sorted(silent)
 
 

@@ -75,7 +75,7 @@ async def survey(
                 link = await client.reach(node.id)
                 async with link.stream(LIST_METHOD, body) as chunks:
                     parts = [
-                        codec.decode(whole_of(one), Items, lenient=True) async for one in chunks
+                        codec.decode(whole_of(chunk), Items, lenient=True) async for chunk in chunks
                     ]
             found.items[node.id] = [item for part in parts for item in part.items]
         except TimeoutError:
@@ -83,9 +83,9 @@ async def survey(
         except MeshswarmError as error:
             found.silent[node.name] = error.message
 
-    servers = (one for one in nodes if not one.is_witness)
+    servers = (node for node in nodes if not node.is_witness)
     await on_each(
-        (one for one in servers if one.description.runtimes != (RuntimeKind.PROCESS,)), ask
+        (server for server in servers if server.description.runtimes != (RuntimeKind.PROCESS,)), ask
     )
     me = (await client.read(Table.MEMBERS)).members.get(client.member_id)
     if me is not None and me.access.stacks:  # it would take all other items for unused
@@ -124,7 +124,7 @@ async def forget(
     """Let tasks start without the data that these nodes have in these volumes."""
     tables = (Table.HELD_VOLUMES, Table.NODES, Table.VOLUME_SETS, Table.STACKS, Table.SERVICES)
     view = await client.read(*tables)
-    volumes = [volume_name(view, one) for one in volumes]
+    volumes = [volume_name(view, volume) for volume in volumes]
     done: Effects = ()
     for node_id in [_node_id(view, name) for name in nodes]:
         command = ForgetVolumes(node_id=node_id, names=tuple(volumes), force=force)
@@ -139,13 +139,14 @@ async def forget(
 
 def _refills(view: View, volumes: Sequence[str]) -> list[str]:
     """Return a warning for each volume that would be filled from a project's folder again."""
-    mounts = (one for service in view.services.values() for one in service.spec.task.mounts)
+    mounts = (mount for service in view.services.values() for mount in service.spec.task.mounts)
     return sorted(
         {
-            f"a new {one.source} is filled with {one.project_path} as it was at its first deploy; "
+            f"a new {mount.source} is filled with {mount.project_path} as it was at its first "
+            "deploy; "
             "`meshswarm up -d` sends the folder as it is now, unless a task has started by then"
-            for one in mounts
-            if one.content and one.source in volumes
+            for mount in mounts
+            if mount.content and mount.source in volumes
         }
     )
 

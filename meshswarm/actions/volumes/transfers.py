@@ -228,10 +228,10 @@ def target_of(view: View, volume: str, named: str | None) -> tuple[NodeId, NodeI
     check_restore(view, volume, target)
     if not held or target in held:
         return target, None
-    lost = [one for one in held if is_lost(view, one)]
+    lost = [node_id for node_id in held if is_lost(view, node_id)]
     if len(lost) == 1:
         return target, lost[0]
-    names = ", ".join(name_of(view, one) for one in lost or held)
+    names = ", ".join(name_of(view, node_id) for node_id in lost or held)
     if lost:
         raise Conflict(
             f"each of the lost nodes {names} had its own {volume}",

@@ -116,8 +116,8 @@ class Lines:
             for name, service in self._services.items()  # a service's own line is just outdated
             if name not in present and name != service and service not in names
         ]
-        moving = (one for one in slots if one.state == "still" or one.is_moving)
-        self._moving |= {one.name: one.node for one in moving if one.node}
+        moving = (progress for progress in slots if progress.state == "still" or progress.is_moving)
+        self._moving |= {progress.name: progress.node for progress in moving if progress.node}
         self._services = {slot.name: slot.service for slot in slots if slot.name in present}
         self._shown = {name: line for name, line in present.items() if name not in passing}
         return said

@@ -200,7 +200,7 @@ def _kept_before(view: View, task: Task) -> str:
     main = view.spec_of(task).task.main_service
     if not task.is_live or task.node_id is None or (task.slot and main is None):
         return ""
-    kept = (one.service_name for one in view.tasks_on(task.node_id) if is_kept(view, one))
+    kept = (other.service_name for other in view.tasks_on(task.node_id) if is_kept(view, other))
     return next((name for name in kept if not task.slot or name == main), "")
 
 
@@ -298,7 +298,7 @@ def _slots_of(view: View, goal: WaitGoal, service: Service) -> Iterator[SlotProg
     held = slots_of(view.tasks_of(service.id))
     if is_stopped(service.spec):
         tasks = (task for slot in held for task in slot.tasks)
-        yield from (_leaving(view, one) for one in tasks if not one.status.state.is_terminal)
+        yield from (_leaving(view, task) for task in tasks if not task.status.state.is_terminal)
         return
     if service.spec.mode.is_global:
         wanted = [n for n in view.sorted_nodes() if _takes_tasks(n, service)]
@@ -461,7 +461,7 @@ def _state(task: Task) -> str:
 
 def _why(task: Task, others: Sequence[Task]) -> str:
     """Return the task's own explanation."""
-    if task.is_healthy and any(one.is_live for one in others):
+    if task.is_healthy and any(other.is_live for other in others):
         return "the task that it replaces serves until this one has proved itself"
     if others and task.is_healthy:
         return "the task that it replaces is still stopping"

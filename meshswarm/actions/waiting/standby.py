@@ -20,20 +20,22 @@ def work_on_groups(view: View, service: Service) -> str:
     if not view.volume_sets and service.spec.standby is None:
         return ""
     wishes, groups = wishes_in(view), groups_by_volume(view)
-    wanted = {name for one in wishes.groups for name in one.names}
-    for task in (one for one in view.tasks_of(service.id) if one.is_live and one.node_id):
+    wanted = {name for group in wishes.groups for name in group.names}
+    for task in (task for task in view.tasks_of(service.id) if task.is_live and task.node_id):
         row, node = volume_group_of(view, task), view.nodes.get(task.node_id or NodeId(""))
         if row is not None and row.takeover is not None and not row.is_lost:
             return f"the takeover of {row.title} is under way"
         own = set(volumes_in(service.spec, task.slot))
-        if any(len(volume_groups_with(view, one)) > 1 for one in wishes.groups if one.names & own):
+        if any(
+            len(volume_groups_with(view, group)) > 1 for group in wishes.groups if group.names & own
+        ):
             return "its volumes are joining a volume group"
         is_able = node is not None and can_keep(node, [service.spec])
         changing = (own & wanted) - groups.keys() if is_able else set()
         if row is not None:
             changing |= own & (row.changes.keys() | wishes.plain.intersection(row.names))
             unlike = (x for x in wishes.groups if x.policy.streams != row.policy.streams)
-            changing |= own & {name for one in unlike for name in one.names}
+            changing |= own & {name for colocation in unlike for name in colocation.names}
         if changing:
             obstacle = f": {row.obstacle}" if row and row.obstacle else ""
             does = "takes {} out of" if min(changing) in wishes.plain else "puts {} into"

@@ -156,8 +156,8 @@ async def wait(client: Client, goal: WaitGoal, timeout_s: float, tell: Tell = ig
 
 def causes_in(view: View, services: Set[str], now_ms: int) -> Iterator[str]:
     """Yield the problems outside these services that keep them from working."""
-    for fold in folded([one for one in problems_in(view, now_ms) if one.is_trouble]):
-        is_hit = any(not services.isdisjoint(one.services) for one in fold.effects)
+    for fold in folded([problem for problem in problems_in(view, now_ms) if problem.is_trouble]):
+        is_hit = any(not services.isdisjoint(problem.services) for problem in fold.effects)
         if is_hit and services.isdisjoint(fold.cause.services):
             yield f"cause: {fold.cause}"
 

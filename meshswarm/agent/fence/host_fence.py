@@ -80,7 +80,7 @@ class HostFence:
         self, tasks: Sequence[Leased], released: Collection[TaskId]
     ) -> Mapping[TaskId, str]:
         """Put these deadlines in force, as `Fence.hold` says. Raises `OSError`."""
-        orders = {one.task_id: order for one in tasks if (order := self._order_of(one))}
+        orders = {leased.task_id: order for leased in tasks if (order := self._order_of(leased))}
         # A new watchdog must find the rules of a released task before it can remove them.
         named = {key: self._given[key] for key in released if key in self._given} | orders
         values = {key: asdict(order, recurse=False) for key, order in named.items()}
@@ -89,11 +89,11 @@ class HostFence:
         try:
             answer = await self._ask(request, is_needed=bool(named) or has_rules)
         except (OSError, subprocess.SubprocessError) as error:
-            self._cut |= {key for key, one in self._given.items() if one.until_ms <= boot_ms()}
+            self._cut |= {key for key, order in self._given.items() if order.until_ms <= boot_ms()}
             message = f"the watchdog does not work: {str(error) or 'it does not answer'}"
             raise OSError(errno.ECHILD, f"{message}; see {self._directory.log}") from error
         self._given = {
-            key: one for key, one in (self._given | orders).items() if key not in released
+            key: order for key, order in (self._given | orders).items() if key not in released
         }
         self._cut = self._cut.union(answer.get("cut", ())).difference(released)
         return dict(answer.get("obstacles", {}))

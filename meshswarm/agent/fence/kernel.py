@@ -29,7 +29,7 @@ class KernelFence:
         boot_ms: Callable[[], int],
         addresses: Sequence[str] = (),
     ) -> None:
-        self._addresses = ", ".join(str(IPv4Address(one)) for one in addresses)
+        self._addresses = ", ".join(str(IPv4Address(address)) for address in addresses)
         self._table, self._run, self._boot_ms = f"inet meshswarm_fence_{name}", run, boot_ms
         self._is_built, self._until_ms = False, 0
         self._spare = "a"

@@ -30,7 +30,7 @@ class Finder:
         is_full = containers != self._wanted or now_ms >= self._all_at_ms
         if is_full:
             self._wanted, self._others, self._all_at_ms = containers, set(), now_ms + ALL_AGAIN_MS
-        found: dict[str, list[Mark]] = {one: [] for one in containers}
+        found: dict[str, list[Mark]] = {container: [] for container in containers}
         for name in filter(str.isdigit, set(os.listdir("/proc")) - self._others):
             # The second look at the group shows that the mark is not that of a later process.
             if _containers_of(name) & found.keys() and (mark := procfs.mark_of(int(name))):
@@ -62,7 +62,7 @@ def nftables_of(processes: Sequence[Mark]) -> Nftables:
             if not parent or parent in pids:
                 continue
             own, outer = os.fstat(file.fileno()), (os.stat(_net(p)) for p in (parent, os.getpid()))
-            if not any(os.path.samestat(own, one) for one in outer) and mark.is_alive:
+            if not any(os.path.samestat(own, info) for info in outer) and mark.is_alive:
                 return programs.inside(file.fileno(), Nftables)
     raise OSError("it shares the network of its host" if pids else "its processes are not visible")
 

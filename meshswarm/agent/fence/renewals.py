@@ -149,13 +149,17 @@ class Renewals:
         """Put the present deadlines in force, and return whether that has succeeded."""
         async with self._turn:
             records = [self._records[key] for key in sorted(self._known) if key in self._records]
-            obstacles = {one.task_id: self._obstacle(one) for one in records}
+            obstacles = {
+                task_record.task_id: self._obstacle(task_record) for task_record in records
+            }
             tasks = [
                 evolve(task, can_be_cut=False) if obstacles[task.task_id] else task
-                for one in records
-                if (task := leased_of(one, self._renewed_ms(one))) is not None
+                for task_record in records
+                if (task := leased_of(task_record, self._renewed_ms(task_record))) is not None
             ]
-            released = self._known - {one.task_id for one in records if self._is_kept(one)}
+            released = self._known - {
+                task_record.task_id for task_record in records if self._is_kept(task_record)
+            }
             if not self.knows_runtimes():
                 released -= self._inherited
             self._pause_s = _pause_s(task.until_ms - self._boot_ms() for task in tasks)
@@ -170,8 +174,8 @@ class Renewals:
                 for key in sorted(released & self._records.keys()):  # it may have a lease again
                     self.look(self._records[key])
                 self._failure = ""
-            for one in records:
-                self._tell(one.task_id, obstacles[one.task_id])
+            for record in records:
+                self._tell(record.task_id, obstacles[record.task_id])
             return not self._failure
 
     def _obstacle(self, record: TaskRecord) -> str:
@@ -197,5 +201,5 @@ def _is_over(record: TaskRecord) -> bool:
 
 def _pause_s(left_ms: Iterable[int]) -> float:
     """Return the time until the next round, so that a last-minute renewal reaches the fence."""
-    nearest_ms = min((one for one in left_ms if one > 0), default=math.inf)
+    nearest_ms = min((span_ms for span_ms in left_ms if span_ms > 0), default=math.inf)
     return max(HURRY_S, min(ROUND_S, nearest_ms / 4_000))

@@ -271,7 +271,7 @@ class Watchdog:
             task.halt_if_urgent(found.get(task.order.container, []), now_ms)
         for key, task in due.items():
             marks = [Mark(*task.order.process)] if task.order.process else []
-            marks = found.get(task.order.container) or [one for one in marks if one.is_alive]
+            marks = found.get(task.order.container) or [mark for mark in marks if mark.is_alive]
             if not task.look(marks, boot_ms()):
                 self.tasks.pop(key).close()
                 if (again := task.successor(boot_ms())) is not None:
@@ -329,8 +329,8 @@ class Watchdog:
         received, needed_ms, wait_ms = b"", boot_ms(), RETRY_MS
         while boot_ms() < needed_ms + IDLE_MS:
             poll = select.poll()
-            for one in filter(None, (listener, connection)):
-                poll.register(one, select.POLLIN)
+            for sock in filter(None, (listener, connection)):
+                poll.register(sock, select.POLLIN)
             ready = dict(poll.poll(wait_ms))
             try:
                 if listener.fileno() in ready:

@@ -140,13 +140,15 @@ class Containers:
     ) -> dict[TaskId, Inside]:
         """Open the namespaces of new containers, and close those of ended ones. The containers of
         the tasks in `entries` get inlets."""
-        for task_id in [one for one in self._open if containers.get(one) != self._known.get(one)]:
+        for task_id in [
+            task_id for task_id in self._open if containers.get(task_id) != self._known.get(task_id)
+        ]:
             self._open.pop(task_id).close()
         for task_id, container in containers.items():
             if self._known.get(task_id) != container and (found := _namespace_of(container)):
                 self._open[task_id] = found
         self._known = dict(containers)
-        inlets = {key: one.inlet for key, one in self._open.items() if key in entries}
+        inlets = {key: namespace.inlet for key, namespace in self._open.items() if key in entries}
         return {
             task_id: Inside(
                 address=self._open.get(task_id, container).address,
@@ -160,18 +162,22 @@ class Containers:
 
     def follow_newcomers(self, ids: Collection[str]) -> dict[str, OpenNamespace]:
         """Keep the namespaces of these containers open, unless `follow` has got them as tasks."""
-        wanted = set(ids) - {one.id for one in self._known.values()}
+        wanted = set(ids) - {container.id for container in self._known.values()}
         for key in self._newcomers.keys() - wanted:
             self._newcomers.pop(key).close()
         for key in wanted - self._newcomers.keys():
             if found := _namespace_of(Container(id=key, address=ENGINES_RESOLVER, is_walled=True)):
                 self._newcomers[key] = found
-        return {key: one.outpost for key, one in self._newcomers.items() if one.outpost}
+        return {
+            key: namespace.outpost
+            for key, namespace in self._newcomers.items()
+            if namespace.outpost
+        }
 
     def load(self, outlook: Outlook) -> None:
         """Update the rules in all containers. Raises the last `OSError` after trying all."""
         alike: dict[frozenset[str], rules.Balancing] = {}
-        due = [(one, rules.Balancing(targets={})) for one in self._newcomers.values()]
+        due = [(newcomer, rules.Balancing(targets={})) for newcomer in self._newcomers.values()]
         for task in outlook.own:
             if task.addresses and (namespace := self._open.get(task.task_id)):
                 networks = frozenset(task.addresses)
@@ -190,7 +196,7 @@ class Containers:
     def lack_outposts(self) -> bool:
         """Return whether a container's rules must change once the netserver listens in it."""
         namespaces = (*self._open.values(), *self._newcomers.values())
-        return any(one.outpost and not one.is_diverted for one in namespaces)
+        return any(namespace.outpost and not namespace.is_diverted for namespace in namespaces)
 
     def reset(self, tasks: Mapping[str, str]) -> None:
         """Reset the connections of all containers to these tasks. Raises `OSError`."""
@@ -199,7 +205,7 @@ class Containers:
 
     def with_mute_targets(self) -> list[Namespace]:
         """Return the namespaces that have attempts to forget."""
-        return [one for one in self._open.values() if one.mute]
+        return [namespace for namespace in self._open.values() if namespace.mute]
 
     def borrow(self, task_id: TaskId) -> int | None:
         """Return a new descriptor of the task's namespace, which the caller closes."""
@@ -239,7 +245,9 @@ def processes_of(ids: Collection[str], pids: Iterable[int]) -> Iterator[tuple[in
                 groups = file.read(4_096)
         except OSError:
             continue  # the process has ended
-        if found := next((one for one in ids if one.encode() in groups), None):
+        if found := next(
+            (container_id for container_id in ids if container_id.encode() in groups), None
+        ):
             yield pid, found
 
 

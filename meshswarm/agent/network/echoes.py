@@ -46,7 +46,7 @@ class Echoes:
         A missing answer counts as `weight` misses.
         """
         links = {node_id: self.links.get(node_id, LinkHealth()) for node_id in outlook.peers}
-        answers = _answers(outlook, {node_id: one.pings for node_id, one in links.items()})
+        answers = _answers(outlook, {node_id: health.pings for node_id, health in links.items()})
         for peer in outlook.peers.values():
             links[peer.id] = links[peer.id].after(answers[peer.id])
             if peer.is_down or peer.is_away or not outlook.all_are_wired:
@@ -98,11 +98,13 @@ def _answers(outlook: Outlook, pings: Mapping[NodeId, int], size: int = 0) -> Co
 
 def about_silence(outlook: Outlook) -> Iterator[str]:
     """Yield a sentence for each port on which nodes are silent that the managers hear."""
-    heard = (one for one in outlook.peers.values() if not (one.is_down or one.is_away))
-    silent = [one for one in heard if one.id in outlook.silent and outlook.all_are_wired]
+    heard = (peer for peer in outlook.peers.values() if not (peer.is_down or peer.is_away))
+    silent = [route for route in heard if route.id in outlook.silent and outlook.all_are_wired]
     silent = [peer for peer in silent if not outlook.refuses(peer)]  # no open port would help
     for port, is_encrypted in ((VXLAN_PORT, False), (TUNNEL_PORT, True)):
-        names = sorted(one.name for one in silent if outlook.is_encrypted(one) == is_encrypted)
+        names = sorted(
+            route.name for route in silent if outlook.is_encrypted(route) == is_encrypted
+        )
         if names:
             yield (
                 f"it gets no answer from {first_few(names, MOST_NAMED)} on UDP {port}: if that "

@@ -114,7 +114,7 @@ class HostNetwork:
         try:
             yield
         finally:
-            self._copies = {own: one for own, one in self._copies.items() if own not in new}
+            self._copies = {own: asker for own, asker in self._copies.items() if own not in new}
 
     def _ours(self) -> list[Ingress]:
         """Return the ports that the netserver or a task has. A port that another program has on
@@ -143,10 +143,14 @@ class HostNetwork:
         self, outlook: Outlook, containers: Mapping[TaskId, Container], is_doubted: bool
     ) -> Outlook:
         is_wired = outlook.me.number > 0 and self._survey.owns_host
-        insides = {task_id: Inside(address=one.address) for task_id, one in containers.items()}
-        services = {key for key, one in outlook.routes.services.items() if one.name == ENTRY}
-        entries = {one.task_id for one in outlook.own if one.service_id in services}
-        entered = {key: one for key, one in containers.items() if is_wired or key in entries}
+        insides = {
+            task_id: Inside(address=container.address) for task_id, container in containers.items()
+        }
+        services = {key for key, route in outlook.routes.services.items() if route.name == ENTRY}
+        entries = {endpoint.task_id for endpoint in outlook.own if endpoint.service_id in services}
+        entered = {
+            key: container for key, container in containers.items() if is_wired or key in entries
+        }
         insides |= self._kernel.containers.follow(entered, entries)
         outlook = evolve(outlook, containers=insides)
         askers = self._askers(outlook)
@@ -167,7 +171,9 @@ class HostNetwork:
             zones=zones_of(outlook),
             askers=askers,
             own_names=own_names_of(outlook),
-            forwards=tuple(one.forward for one in self._ingresses if one.forward is not None),
+            forwards=tuple(
+                ingress.forward for ingress in self._ingresses if ingress.forward is not None
+            ),
             dialing=dialing_of(outlook, is_connected=self.is_connected),
             cluster_id=self._cluster_id,
             shares_ports=outlook.me.wire.is_loopback,
@@ -194,7 +200,7 @@ class HostNetwork:
                 log.warning("the netserver does not work: %s", error)
             self._failure = f"its process for names and ports does not work: {error}"
         else:
-            keys = ((one.port, one.protocol) for one in self._ingresses)
+            keys = ((ingress.port, ingress.protocol) for ingress in self._ingresses)
             self._held = {key for key in keys if key not in self._taken}
         return before != (self._held, self._taken, bool(self._failure))
 
@@ -204,7 +210,7 @@ class HostNetwork:
         if self._failure:
             yield self._failure
             return
-        owners = {(one.port, one.protocol): one.service for one in self._ingresses}
+        owners = {(ingress.port, ingress.protocol): ingress.service for ingress in self._ingresses}
         for (port, protocol), reason in self._taken.items():
             yield about_closed_port(port, protocol, owners.get((port, protocol), "names"), reason)
 

@@ -77,7 +77,7 @@ class Kernel:
 
     def publish(self, outlook: Outlook, ingresses: Sequence[Ingress]) -> None:
         """Update the rules of the host."""
-        udp = [one for one in ingresses if one.protocol is Protocol.UDP]
+        udp = [ingress for ingress in ingresses if ingress.protocol is Protocol.UDP]
         with self._step("load its nftables rules"):
             has_processes = udp and any(task.is_process for task in outlook.own)
             routes = programs.listed("ip", "-4", "route", "show") if has_processes else ()
@@ -89,7 +89,7 @@ class Kernel:
             self._forget_flows(udp, node_address(outlook.me.wire.pool, outlook.me.number))
         with self._step("move unanswered connections away from tasks that stop"):
             self._forget_attempts(
-                outlook, [one for one in ingresses if one.protocol is Protocol.TCP]
+                outlook, [ingress for ingress in ingresses if ingress.protocol is Protocol.TCP]
             )
         if not self._is_checked:
             with self._step("let published ports pass its firewall"):
@@ -138,7 +138,7 @@ class Kernel:
         self._bridged = text
 
     def _forget_attempts(self, outlook: Outlook, ports: Sequence[Ingress]) -> None:
-        targets, published = _targets_of(ports), {one.port for one in ports}
+        targets, published = _targets_of(ports), {ingress.port for ingress in ports}
         gone, self._tcp_targets = self._tcp_targets - targets, targets
         for port, address, inner in sorted(gone):
             if port in published and address not in outlook.answering:
@@ -231,7 +231,7 @@ def _keep_bridge_rules(program: str, lines: Sequence[str], *, are_wanted: bool) 
     So ufw's policy would drop the containers' packets. The operator's own rules come first.
     """
     rules = [line for line in lines if line.startswith("-A FORWARD ")]
-    end = next((n for n, one in enumerate(rules) if one.startswith(_REFUSING_ALL)), len(rules))
+    end = next((n for n, rule in enumerate(rules) if rule.startswith(_REFUSING_ALL)), len(rules))
     for rule in _BRIDGE_RULES:
         is_there = f"-A FORWARD {rule}" in rules
         if are_wanted and not is_there:
@@ -254,4 +254,8 @@ def _listings() -> Iterator[tuple[str, list[str]]]:
 
 
 def _targets_of(ports: Sequence[Ingress]) -> set[tuple[int, str, int]]:
-    return {(one.port, *target) for one in ports for target in (*one.targets, *one.arriving)}
+    return {
+        (ingress.port, *target)
+        for ingress in ports
+        for target in (*ingress.targets, *ingress.arriving)
+    }

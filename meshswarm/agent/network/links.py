@@ -43,8 +43,8 @@ class Links:
     def keep(self, outlook: Outlook) -> None:
         """Create, change and delete devices. A segment waits for its bridge. Raises `OSError`."""
         there = present()
-        wanted = [one for one in devices.vxlans_of(outlook) if one.bridge in {"", *there}]
-        spare = set(filter(devices.is_vxlan, there)) - {one.name for one in wanted}
+        wanted = [vxlan for vxlan in devices.vxlans_of(outlook) if vxlan.bridge in {"", *there}]
+        spare = set(filter(devices.is_vxlan, there)) - {vxlan.name for vxlan in wanted}
         failures: list[OSError] = []
         for device in wanted:
             try:
@@ -131,15 +131,15 @@ def _route_substitutes(subnet: str) -> None:
     """
     rows = programs.listed("ip", "-4", "route", "show", "table", "local", "dev", WIRE)
     former = {row["dst"] for row in rows if "/" in row["dst"]} - {subnet}
-    commands = [f"route del local {one} dev {WIRE}" for one in former]
-    commands += [f"route replace {one} dev {WIRE}" for one in (f"local {subnet}", SUBSTITUTES)]
+    commands = [f"route del local {route} dev {WIRE}" for route in former]
+    commands += [f"route replace {route} dev {WIRE}" for route in (f"local {subnet}", SUBSTITUTES)]
     programs.batch("ip", commands)
 
 
 def _address(name: str, address: str, *, has_mac: bool = False) -> None:
     """Make this the device's only IPv4 address."""
     (device,) = programs.listed("ip", "address", "show", "dev", name)
-    had = {one["local"] for one in device.get("addr_info", ()) if one.get("family") == "inet"}
+    had = {info["local"] for info in device.get("addr_info", ()) if info.get("family") == "inet"}
     commands = [f"address del {other}/24 dev {name}" for other in had - {address}]
     if has_mac and device.get("address") != mac_of(address):
         commands.append(f"link set {name} address {mac_of(address)}")

@@ -160,7 +160,9 @@ def start_apart(
         done = None
         if "NOTIFY_SOCKET" in os.environ and os.geteuid() == 0:  # systemd runs the node
             if is_stopped_for_good():  # an ordered scope would wait for the node's end
-                scoped = [one for one in scoped if not one.startswith("--property=Before")]
+                scoped = [
+                    address for address in scoped if not address.startswith("--property=Before")
+                ]
             try:
                 done = run([*scoped, *command])
             except (FileNotFoundError, subprocess.CalledProcessError) as error:

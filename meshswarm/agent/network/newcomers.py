@@ -59,16 +59,20 @@ class Newcomers:
         try:
             yield
         finally:
-            self._by_id = {key: one for key, one in self._by_id.items() if key != container}
+            self._by_id = {
+                key: newcomer for key, newcomer in self._by_id.items() if key != container
+            }
             self._on_change()
 
     def found(self, tasks: Mapping[TaskId, TaskEndpoint]) -> dict[str, str]:
         """Return the ids of the containers that have a namespace, by each of their addresses."""
         ids: dict[str, str] = {}
-        for container, one in self._by_id.items():
-            of_task = tasks[one.task_id].addresses.values() if one.task_id in tasks else ()
-            if one.is_found:
-                ids |= dict.fromkeys(one.addresses or of_task, container)
+        for container, newcomer in self._by_id.items():
+            of_task = (
+                tasks[newcomer.task_id].addresses.values() if newcomer.task_id in tasks else ()
+            )
+            if newcomer.is_found:
+                ids |= dict.fromkeys(newcomer.addresses or of_task, container)
         return ids
 
     async def run(self) -> None:
@@ -81,7 +85,11 @@ class Newcomers:
 
     def _seek(self, loop: asyncio.AbstractEventLoop) -> None:
         for pids in _new_pids():
-            if not (sought := {key: one for key, one in self._by_id.items() if one.is_sought}):
+            if not (
+                sought := {
+                    key: newcomer for key, newcomer in self._by_id.items() if newcomer.is_sought
+                }
+            ):
                 return
             for pid, container in processes_of(sought, pids):
                 # A process that fails here has ended, or is still in the host's namespace.

@@ -36,12 +36,12 @@ def reset(address: str, port: int | None = None) -> None:
         raise OSError("install conntrack (`apt install conntrack`)")
     flows = _forget("ESTABLISHED", address, port)
     forget_attempts(address, port)
-    own = {one for one in {flow.client for flow in flows} if _is_own(one)}
+    own = {client for client in {flow.client for flow in flows} if _is_own(client)}
     local = [flow for flow in flows if flow.client in own]
     for at in range(0, len(local), AT_ONCE):
         sockets = (
-            f"( src {one.client}:{one.client_port} and dst {one.server}:{one.server_port} )"
-            for one in local[at : at + AT_ONCE]
+            f"( src {flow.client}:{flow.client_port} and dst {flow.server}:{flow.server_port} )"
+            for flow in local[at : at + AT_ONCE]
         )
         programs.run("ss", "--kill", "--tcp", "--numeric", " or ".join(sockets))
     for flow in flows if port else ():  # local ones too, since not all kernels can close sockets
@@ -71,7 +71,9 @@ def forget_attempts(address: str, port: int | None = None) -> None:
 def _forget(state: str, address: str, port: int | None) -> list[Flow]:
     chosen = ("--reply-src", address, *(("--reply-port-src", str(port)) if port else ()))
     command = ("conntrack", "-D", "-p", "tcp", "--state", state, *chosen)
-    return [Flow(*one) for one in _FLOW.findall(programs.run(*command, fine=(0, 1)))]  # 1: none
+    return [
+        Flow(*fields) for fields in _FLOW.findall(programs.run(*command, fine=(0, 1)))
+    ]  # 1: none
 
 
 def _is_own(address: str) -> bool:
@@ -98,4 +100,4 @@ def peers_of(pid: int) -> set[str]:
         with suppress(OSError):  # the container has ended, or the kernel has no IPv6
             text = Path(f"/proc/{pid}/net/{table}").read_text()
             found.update(re.findall(r"([0-9A-F]{8}):[0-9A-F]{4} 01 ", text))
-    return {socket.inet_ntoa(struct.pack("=I", int(one, 16))) for one in found}
+    return {socket.inet_ntoa(struct.pack("=I", int(path, 16))) for path in found}

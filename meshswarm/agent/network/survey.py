@@ -111,7 +111,7 @@ class Survey:
         mtus = [
             device["mtu"]
             for device in programs.listed("ip", "-4", "address", "show")
-            if any(one.get("local") == wire.address for one in device.get("addr_info", ()))
+            if any(address.get("local") == wire.address for address in device.get("addr_info", ()))
         ]
         # The MTU allows for WireGuard before that is installed, since a network keeps its MTU.
         added = devices.VXLAN_BYTES + devices.TUNNEL_BYTES * self._settings.wireguard
@@ -149,10 +149,10 @@ class Survey:
 
 def best_address(addresses: Sequence[str]) -> str:
     """Return the first IPv4 address that other hosts can reach, or loopback if all are loopback."""
-    outer = [one for one in map(ip_address, addresses) if not one.is_loopback]
+    outer = [address for address in map(ip_address, addresses) if not address.is_loopback]
     if addresses and not outer:
         return LOOPBACK
-    return next((str(one) for one in outer if one.version == 4), "")
+    return next((str(info) for info in outer if info.version == 4), "")
 
 
 def _save(file: Path, text: str) -> None:

@@ -131,7 +131,7 @@ class Traffic:
         """Return the wire for the node's description. It reaches managers from `addresses`."""
         # A sole manager may know itself by a name that leads to loopback.
         wires = [node.wire for node in (self.stream.routes or Routes()).nodes.values()]
-        far = sorted(one.address for one in wires if one.address and not one.is_loopback)
+        far = sorted(wire.address for wire in wires if wire.address and not wire.is_loopback)
         more = addresses_towards(f"{address}:{VXLAN_PORT}" for address in far[:1])
         wire = await self._host.wire([*addresses, *more])
         self._wire = evolve(wire, problems=())
@@ -155,7 +155,7 @@ class Traffic:
     async def is_cut_off(self) -> bool:
         """Return whether several other nodes are up, and none of them answers over the overlay."""
         outlook = self._outlook
-        if outlook is None or sum(not one.is_down for one in outlook.peers.values()) < 2:
+        if outlook is None or sum(not peer.is_down for peer in outlook.peers.values()) < 2:
             return False
         try:
             return not await asyncio.to_thread(answering, outlook)
@@ -225,7 +225,7 @@ class Traffic:
     def is_awaited(self, service_id: ServiceId) -> bool:
         """Return whether the requests of other services wait for this one."""
         route = self._outlook.routes.services.get(service_id) if self._outlook else None
-        return route is not None and any(one != service_id for one in route.holds)
+        return route is not None and any(other != service_id for other in route.holds)
 
     @asynccontextmanager
     async def sharing_names(self, originals: Mapping[str, str]) -> AsyncIterator[None]:
@@ -260,7 +260,7 @@ class Traffic:
         if outlook is None or (route := outlook.routes.services.get(task.service_id)) is None:
             return
         others = chosen(outlook.endpoints.get(route.id, ()))
-        is_relieved = any(one.standing is not Standing.LEAVING for one in others)
+        is_relieved = any(other.standing is not Standing.LEAVING for other in others)
         endpoint = outlook.routes.tasks.get(task.id)
         if endpoint is None or route.id in outlook.held:  # its clients could not finish
             return
@@ -339,13 +339,18 @@ class Traffic:
         if (not route.holds or route.id in route.holds) and await self._host.open_requests(task):
             return True
         endpoints = self._outlook.endpoints if self._outlook else {}
-        services = [one for one in route.holds if one != route.id]
+        services = [service_id for service_id in route.holds if service_id != route.id]
         running = (Standing.SERVING, Standing.LEAVING)
-        clients = [x for one in services for x in endpoints.get(one, ()) if x.standing in running]
-        for one in clients:
-            if one.node_id == self._node_id and await self._host.open_requests(one):
+        clients = [
+            x
+            for service_id in services
+            for x in endpoints.get(service_id, ())
+            if x.standing in running
+        ]
+        for endpoint in clients:
+            if endpoint.node_id == self._node_id and await self._host.open_requests(endpoint):
                 return True
-        for node_id in {one.node_id for one in clients} - {self._node_id}:
+        for node_id in {client.node_id for client in clients} - {self._node_id}:
             if await self.stream.is_answering(node_id, services):
                 return True
         return False
@@ -403,7 +408,9 @@ class Traffic:
             return
         me = routes.nodes.get(self._node_id) or NodeRoute(id=self._node_id, name="")
         outlook = Outlook(routes=routes, me=me, silent=self._silent)
-        containers = {key: one for key, one in self._containers.items() if key in routes.tasks}
+        containers = {
+            key: container for key, container in self._containers.items() if key in routes.tasks
+        }
         self._host.newcomers = self.newcomers.found(routes.tasks)
         self._outlook = await self._host.apply(outlook, containers, is_doubted=is_doubted)
 
@@ -449,4 +456,4 @@ class Traffic:
 
 def _is_routed(assignment: Assignment) -> bool:
     """Return whether other nodes send traffic to the task."""
-    return bool(assignment.task.addresses) or any(one.is_ingress for one in assignment.spec.ports)
+    return bool(assignment.task.addresses) or any(port.is_ingress for port in assignment.spec.ports)

@@ -108,9 +108,9 @@ class MemoryFile:
         head = {"node_id": self._node_id, "cluster_id": self._cluster_id}
         parts = [codec.dumps(part) for pair in head.items() for part in pair]
         parts += [codec.dumps("assignments"), codec.array_head(len(kept))]
-        parts += [one.assignment_bytes for one in kept.values()]
+        parts += [encoded.assignment_bytes for encoded in kept.values()]
         parts += [codec.dumps("statuses"), codec.map_head(len(kept))]
-        parts += [one.status_bytes for one in kept.values()]
+        parts += [encoded.status_bytes for encoded in kept.values()]
         return b"".join([codec.map_head(4), *parts])
 
 

@@ -71,7 +71,7 @@ def pack(folder: Path, is_still: bool, output: socket.socket, paths: Sequence[st
 def packing(folder: Path, paths: Sequence[str] = ()) -> tuple[str, ...]:
     """Return the command that prints the archive of the folder, or of these paths in it."""
     options = ("--create", "--format=posix", "--sparse", "--warning=no-file-ignored")
-    parents = sorted({f"./{one}" for path in paths for one in Path(path).parents[:-1]})
+    parents = sorted({f"./{parent}" for path in paths for parent in Path(path).parents[:-1]})
     some = ("--no-unquote", "--no-recursion", *parents, "--recursion", *(f"./{x}" for x in paths))
     return (*_TAR, *options, f"--directory={folder}", *(some if paths else ["."]))
 
@@ -81,7 +81,7 @@ def existing(folder: Path, paths: Sequence[str]) -> list[str]:
 
     :raises Conflict: if one leads through a link, which a task could have aimed at the host.
     """
-    for parent in (one for path in paths for one in reversed(Path(path).parents[:-1])):
+    for parent in (parent for path in paths for parent in reversed(Path(path).parents[:-1])):
         place = folder / parent
         if place.is_symlink() or (place.exists() and not place.is_dir()):
             raise Conflict(f"{parent} is a link or a file, so nothing below it is restored")
@@ -96,7 +96,7 @@ def require_paths(folder: Path, paths: Sequence[str]) -> None:
 
 def bytes_to_graft(folder: Path, source: Path, paths: Sequence[str]) -> int:
     """Return the bytes for the new and the old files. Raises `Conflict` if the new don't fit."""
-    new, old = (sum(_usage(str(top / one)) for one in paths) for top in (source, folder))
+    new, old = (sum(_usage(str(top / path)) for path in paths) for top in (source, folder))
     if new > shutil.disk_usage(folder).free:
         raise Conflict(f"{folder} has too little space for the restored files")
     return new + old

@@ -31,7 +31,7 @@ def check(path: Path, transfer_id: str) -> None:
     staged = Path(staged_name(str(path), transfer_id))
     if not staged.exists():
         raise Conflict(f"the restored data in {staged} is gone")
-    if any(path.resolve() in one.parents for one in _mount_points()):
+    if any(path.resolve() in point.parents for point in _mount_points()):
         raise Conflict(f"another file system is mounted below {path}", hint="unmount it first")
     if not _stays(path):
         return
@@ -73,7 +73,7 @@ def _stays(path: Path) -> bool:
 def _mount_points() -> set[Path]:
     lines = Path("/proc/self/mountinfo").read_bytes().splitlines()
     fields = (line.split()[4].decode("unicode_escape").encode("latin-1") for line in lines)
-    return {Path(os.fsdecode(one)) for one in fields}
+    return {Path(os.fsdecode(field)) for field in fields}
 
 
 def discard(path: Path, transfer_id: str) -> None:
@@ -100,7 +100,9 @@ def _raise_unless_gone(error: BaseException) -> None:
 def has_changed(path: Path, since_ns: int, skipped: Sequence[str] = ()) -> bool:
     """Return whether a file at or below the path was written, added or removed since that time."""
     since = f"@{since_ns // 10**9}.{since_ns % 10**9:09}"
-    pruned = (word for one in skipped for word in ("-path", literal(path / one), "-prune", "-o"))
+    pruned = (
+        word for pattern in skipped for word in ("-path", literal(path / pattern), "-prune", "-o")
+    )
     argv = ["find", str(path), *pruned, "-newerct", since, "-print", "-quit"]
     found = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
     return bool(found.stdout or found.returncode)  # it fails if a file vanishes

@@ -53,9 +53,9 @@ def journals_of(source: Path, paths: Sequence[str]) -> list[str]:
 
     SQLite would apply the present journal to the restored database, and damage it.
     """
-    files = (one for one in paths if stat.S_ISREG((source / one).lstat().st_mode))
-    found = (one + suffix for one in files if _is_sqlite(source / one) for suffix in _JOURNALS)
-    return [one for one in found if one not in paths]
+    files = (path for path in paths if stat.S_ISREG((source / path).lstat().st_mode))
+    found = (file + suffix for file in files if _is_sqlite(source / file) for suffix in _JOURNALS)
+    return [path for path in found if path not in paths]
 
 
 def _is_sqlite(path: Path) -> bool:

@@ -84,7 +84,7 @@ def rollback_button(label: str, name: str, stack: str | None, revision: int) -> 
 
 def about_data(effect: Effect) -> str:
     """Return the sentences about data in the question of a rollback."""
-    harms = (f"Warning: {one}." for one in (*effect.left, *effect.deleted))
+    harms = (f"Warning: {warning}." for warning in (*effect.left, *effect.deleted))
     return " ".join((*harms, "The data in volumes does not go back."))
 
 

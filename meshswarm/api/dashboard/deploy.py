@@ -117,7 +117,8 @@ def _drawn(plan: Mapping[str, Any]) -> dict[str, object]:
     """Return the plan's sentence, button, rows and chart."""
     services, forecast = plan["services"], plan["forecast"]
     names = {
-        action: [one["name"] for one in services if one["action"] == action] for action in ACTIONS
+        action: [service["name"] for service in services if service["action"] == action]
+        for action in ACTIONS
     }
     parts = _changes(services)
     harm = chart.harm(forecast) if forecast else ""

@@ -221,7 +221,9 @@ def chosen_tasks(view: View, service: str, replica: str) -> list[Task]:
         and task.status.state is not TaskState.STARTING
         and replica in ("", replica_name(view, task))
     )
-    return heapq.nlargest(MAX_TASKS, tasks, lambda one: (one.is_live, one.created_at_ms, one.id))
+    return heapq.nlargest(
+        MAX_TASKS, tasks, lambda task: (task.is_live, task.created_at_ms, task.id)
+    )
 
 
 def _chosen_for(view: View, keys: list[tuple[str, str]]) -> list[list[Task]]:

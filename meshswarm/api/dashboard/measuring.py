@@ -127,6 +127,6 @@ def targets(view: View, pages: Collection[tuple[Kind, str]]) -> tuple[set[Servic
     services = {view.service_ids.get(name) for kind, name in pages if kind is Kind.SERVICE}
     nodes = {view.node_ids.get(name) for kind, name in pages if kind is Kind.HOST}
     for service_id in filter(None, services):
-        tasks = (view.tasks[one] for one in view.tasks_by_service.get(service_id, ()))
+        tasks = (view.tasks[task_id] for task_id in view.tasks_by_service.get(service_id, ()))
         nodes.update(task.node_id for task in tasks if task.is_live)
     return set(filter(None, services)), set(filter(None, nodes))

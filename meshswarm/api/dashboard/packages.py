@@ -59,7 +59,7 @@ class WrongHash(Exception):
 
 def missing(folder: Path = FOLDER) -> list[Package]:
     """Return the packages that are not unpacked."""
-    return [one for one in PACKAGES if not (folder / one.folder).is_dir()]
+    return [package for package in PACKAGES if not (folder / package.folder).is_dir()]
 
 
 def fetch_missing(folder: Path = FOLDER) -> None:

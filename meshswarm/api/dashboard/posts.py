@@ -67,8 +67,8 @@ class Pushing(Response):
         await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
         async with asyncio.TaskGroup() as group:
             parts = [
-                group.create_task(one(), name=one.__name__)
-                for one in (work, heartbeat, browser_left)
+                group.create_task(job(), name=job.__name__)
+                for job in (work, heartbeat, browser_left)
             ]
             await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
             for part in parts:

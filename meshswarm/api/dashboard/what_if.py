@@ -41,7 +41,7 @@ async def _page(request: Request) -> Response:
     """Show the question of `?kill=HOST` or `?drain=HOST`. Its script asks for the answer."""
     caller, view, asked = caller_of(request), backend_of(request).view, request.query_params
     names = [node.name for node in _hosts(view)]
-    event = next((one for one in EVENTS if one in asked), "kill")
+    event = next((event for event in EVENTS if event in asked), "kill")
     chosen = view.find_node(asked[event]).name if event in asked else next(iter(names), "")
     return page(
         request,

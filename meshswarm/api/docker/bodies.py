@@ -89,7 +89,7 @@ class _Reader:
                     for key, item in value.items()
                 }
             case list(), list():
-                return [self.read(one, shape[0], f"{path}[{at}]") for at, one in enumerate(value)]
+                return [self.read(item, shape[0], f"{path}[{at}]") for at, item in enumerate(value)]
             case dict() | MapOf(), _:
                 raise _wrong(path, "an object")
             case list(), _:

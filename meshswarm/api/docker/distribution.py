@@ -38,8 +38,8 @@ async def inspect_distribution(request: Request) -> Response:
         found = {"mediaType": MANIFEST_TYPE, "digest": image.digest, "size": len(manifest.text)}
         platform = {"architecture": architecture, "os": system}
         return reply({"Descriptor": found, "Platforms": [platform]})
-    names = (one for image in view.images.values() for one in image.names)
-    if any(one.is_current and one.name == familiar(name) for one in names):
+    names = (name for image in view.images.values() for name in image.names)
+    if any(image.is_current and image.name == familiar(name) for image in names):
         raise Conflict(f"{name} was pushed for single stacks; each service gets that of its stack")
     may_ask = caller.access.role.includes(USING_THE_ENGINE.role)
     has_login = registry_of(name) in view.registry_logins

@@ -86,12 +86,12 @@ def passes(event: Json, filters: Filters) -> bool:
 
 
 def _event(
-    kind: str, action: str, one: Seen, at_ms: int, changed: Mapping[str, str] | None = None
+    kind: str, action: str, seen: Seen, at_ms: int, changed: Mapping[str, str] | None = None
 ) -> Json:
     return {
         "Type": kind,
         "Action": action,
-        "Actor": {"ID": one.id, "Attributes": {"name": one.name, **(changed or {})}},
+        "Actor": {"ID": seen.id, "Attributes": {"name": seen.name, **(changed or {})}},
         "scope": "swarm",
         "time": at_ms // 1_000,
         "timeNano": at_ms * 1_000_000,

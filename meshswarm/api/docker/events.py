@@ -126,8 +126,8 @@ class _Swarm:
         return list(found)
 
     async def _in_turns(self, objects: Iterable[tuple[str, str]]) -> AsyncIterator[tuple[str, str]]:
-        for number, one in enumerate(objects, start=1):
-            yield one
+        for number, found in enumerate(objects, start=1):
+            yield found
             if number % OBJECTS_IN_A_TURN == 0:
                 await self._feed.turns.next()
 

@@ -57,9 +57,9 @@ class Ingress:
     @cached_property
     def _nodes(self) -> list[Node]:
         """The working nodes. Managers come first, because they come and go least often."""
-        nodes = (one for one in self._view.nodes.values() if carries_traffic(one))
+        nodes = (node for node in self._view.nodes.values() if carries_traffic(node))
         known = filter(self.address, nodes)
-        return sorted(known, key=lambda one: (one.role is not NodeRole.MANAGER, one.name))
+        return sorted(known, key=lambda node: (node.role is not NodeRole.MANAGER, node.name))
 
 
 def _ports(task: TaskSpec) -> list[Port]:

@@ -100,10 +100,10 @@ class _Logs(StreamingResponse):
         tables = frozenset({Table.TASKS, Table.SERVICES})
         with backend_of(self._request).feed.watching(tables) as watch:
             while (chosen := self._choice(view := watch.take()[0])) is not None:
-                tasks = [view.tasks[one] for one in chosen if one in view.tasks]
+                tasks = [view.tasks[task_id] for task_id in chosen if task_id in view.tasks]
                 begun &= {task.id for task in tasks}
                 fresh = [task for task in tasks if may_have_written(task) and task.id not in begun]
-                for task in sorted(fresh, key=lambda one: (one.is_live, one.created_at_ms)):
+                for task in sorted(fresh, key=lambda task: (task.is_live, task.created_at_ms)):
                     begun.add(task.id)
                     await self._start_one(readers, view, task)
                 is_over = self._is_single and (begun or not any(task.is_live for task in tasks))
@@ -154,7 +154,9 @@ class _Logs(StreamingResponse):
         details = ""
         if flag(self._request, "details"):
             ids = {"node": task.node_id, "service": task.service_id, "task": task.id}
-            details = ",".join(f"com.docker.swarm.{key}.id={one}" for key, one in ids.items()) + " "
+            details = (
+                ",".join(f"com.docker.swarm.{key}.id={value}" for key, value in ids.items()) + " "
+            )
         has_times, frames = flag(self._request, "timestamps"), []
         times = chunk.times or (chunk.at_ms,) * len(chunk.lines)
         for at_ms, line in zip(times, chunk.lines, strict=True):

@@ -43,13 +43,13 @@ async def list_networks(request: Request) -> Response:
     filters.check_values("type", ("custom", "builtin"), Unclassified)
     filters.check_values("dangling", _BOOLEANS)
     view = backend_of(request).view
-    used = {use.name for one in view.services.values() for use in one.spec.task.networks}
+    used = {use.name for service in view.services.values() for use in service.spec.task.networks}
     of_engine = [] if filters["scope"] == ("swarm",) else await _of_engine(request)
 
     def rows() -> Iterator[Json | None]:
-        for one in networks.values():
-            passes = _passes(one, filters, is_used=one.name in used or one.is_ingress)
-            yield ours.network_row(view, one) if passes else None
+        for network in networks.values():
+            passes = _passes(network, filters, is_used=network.name in used or network.is_ingress)
+            yield ours.network_row(view, network) if passes else None
         for row in of_engine:
             # Also after its removal from the cluster, while its last containers stop. Otherwise
             # `docker stack deploy` would not create it again, and `docker stack rm` would fail.
@@ -125,7 +125,7 @@ async def _endpoints(request: Request, network: SwarmNetwork) -> Json:
 
 async def create_network(request: Request) -> Response:
     """Create a network with the driver `overlay` or the scope `swarm`."""
-    taken = {one.name: one for one in (await _networks(request)).values()}
+    taken = {network.name: network for network in (await _networks(request)).values()}
     body = await body_of(request)
     posted, unknown = conformed(decoded(request, body), ours.CREATE)
     name = posted.get("Name", "")
@@ -179,7 +179,7 @@ async def _networks(request: Request) -> Mapping[str, SwarmNetwork]:
 
 async def _named(request: Request) -> SwarmNetwork | None:
     text, networks = request.path_params["id"], await _networks(request)
-    begun = [one for key, one in networks.items() if key.startswith(text)]
+    begun = [network for key, network in networks.items() if key.startswith(text)]
     by_prefix = begun[0] if len(begun) == 1 and len(text) >= LEAST_PREFIX else None
     return networks.get(network_id(text), by_prefix)
 

@@ -32,7 +32,9 @@ def node_json(view: View, node: Node, leader: NodeId | None) -> Json:
         "MemoryBytes": facts.resources.memory_bytes,
     }
     if facts.devices:
-        resources["GenericResources"] = [one for offer in facts.devices for one in _generic(offer)]
+        resources["GenericResources"] = [
+            resource for offer in facts.devices for resource in _generic(offer)
+        ]
     engine: Json = {"EngineVersion": facts.engine_version}
     if facts.engine_labels:
         engine["Labels"] = dict(facts.engine_labels)
@@ -80,5 +82,8 @@ def address_of(node: Node) -> str:
 
 def _generic(offer: DeviceOffer) -> list[Json]:
     if offer.ids:
-        return [{"NamedResourceSpec": {"Kind": offer.kind, "Value": one}} for one in offer.ids]
+        return [
+            {"NamedResourceSpec": {"Kind": offer.kind, "Value": device_id}}
+            for device_id in offer.ids
+        ]
     return [{"DiscreteResourceSpec": {"Kind": offer.kind, "Value": offer.count}}]

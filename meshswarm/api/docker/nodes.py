@@ -28,7 +28,7 @@ SPEC = {
     "Name": str,
     "Labels": LABELS,
     "Role": ROLES,
-    "Availability": tuple(one.value for one in Availability),
+    "Availability": tuple(availability.value for availability in Availability),
 }
 
 
@@ -40,7 +40,9 @@ async def list_nodes(request: Request) -> Response:
     filters = filters.with_words("membership", ("accepted", "pending"))
     leader = backend_of(request).manager.driver.core.leader
     nodes = view.sorted_nodes()
-    rows = (node_json(view, one, leader) if _passes(view, one, filters) else None for one in nodes)
+    rows = (
+        node_json(view, node, leader) if _passes(view, node, filters) else None for node in nodes
+    )
     return list_reply(request, rows)
 
 

@@ -54,7 +54,7 @@ def shown_labels(view: View, service: Service) -> dict[str, str]:
 def service_status(view: View, service: Service) -> Json:
     """Return the numbers that `docker service ls` shows."""
     spec = service.spec
-    tasks = [view.tasks[one] for one in view.tasks_by_service.get(service.id, ())]
+    tasks = [view.tasks[task_id] for task_id in view.tasks_by_service.get(service.id, ())]
     reachable = [task for task in tasks if not is_stranded(view, task)]
     desired = spec.replicas
     if spec.mode.is_global:
@@ -76,9 +76,9 @@ def _endpoint(view: View, service: Service, spec: Json, ingress: Ingress) -> Jso
     if task.ports:
         posted = endpoint["Spec"].get("Ports", ())
         names = {
-            f"{one['TargetPort']}/{one['Protocol']}": {"Name": one["Name"]}
-            for one in posted
-            if "Name" in one
+            f"{network['TargetPort']}/{network['Protocol']}": {"Name": network["Name"]}
+            for network in posted
+            if "Name" in network
         }
         endpoint["Ports"] = [names.get(port.inside, {}) | port_config(port) for port in task.ports]
     rows = (view.networks.get(use.name) for use in task.networks)

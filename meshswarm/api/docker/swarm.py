@@ -69,7 +69,9 @@ def _token_line(backend: Backend, view: View, role: NodeRole) -> str:
             secret = backend.manager.encryption.unsealed(SEALED_TOKEN, token.sealed, token.key_id)
             managers = [
                 Peer(name=m.name, role=PeerRole.MANAGER, public_key=m.public_key, address=m.address)
-                for m in sorted(members.managers(view), key=lambda one: (one.since_ms, one.name))
+                for m in sorted(
+                    members.managers(view), key=lambda manager: (manager.since_ms, manager.name)
+                )
                 if m.address
             ]
             line = evolve(TokenContent.new(managers), secret=secret).line()

@@ -118,7 +118,9 @@ def cluster_json(view: View, cluster_id: str) -> Json:
         key: usual | posted.get("Spec", {}).get(key, {}) for key, usual in _DEFAULT_SPEC.items()
     }
     lock = {"AutoLockManagers": bool(view.cluster_locks)}
-    born_ms = row.created_at_ms or min((one.since_ms for one in view.members.values()), default=0)
+    born_ms = row.created_at_ms or min(
+        (member.since_ms for member in view.members.values()), default=0
+    )
     return {
         **head(cluster_id, swarm_version(view), born_ms, row.updated_at_ms or born_ms),
         **_DEFAULT_NETWORK,

@@ -88,7 +88,9 @@ class SwarmNetwork:
 def swarm_networks(view: View) -> dict[str, SwarmNetwork]:
     """Return all networks by id. The oldest service that defines a network describes it."""
     found: dict[str, SwarmNetwork] = {}
-    for service in sorted(view.services.values(), key=lambda one: (one.created_at_ms, one.id)):
+    for service in sorted(
+        view.services.values(), key=lambda service: (service.created_at_ms, service.id)
+    ):
         for use in service.spec.task.networks:
             known = found.get(use.name)
             if known is None or (known.use.external and not use.external):
@@ -118,7 +120,7 @@ def network_of(view: View, use: NetworkUse) -> SwarmNetwork:
 
 def target_id(text: str, networks: Mapping[str, SwarmNetwork]) -> str:
     """Return the id of the network that a client names, which may be a predefined one."""
-    ids = {one.name: key for key, one in networks.items()}
+    ids = {network.name: key for key, network in networks.items()}
     ids |= {mode.value: key for key, mode in MODES.items()}
     return find("network", text, {key: key for key in ids.values()}, ids, to_act=True)
 
@@ -150,7 +152,7 @@ def declaration(posted: Json) -> DeclaredNetwork:
     if ipam.get("Driver", "default") != "default":
         raise Invalid("a network for services has the IPAM driver `default`")
     options, is_overlay = posted.get("Options", {}), driver == "overlay"
-    ranges = [_compose_range(one) for one in ipam.get("Config", ())]
+    ranges = [_compose_range(config) for config in ipam.get("Config", ())]
     use = NetworkUse(
         name=name,
         internal=posted.get("Internal", False),
@@ -193,8 +195,8 @@ def _ranges(view: View, network: SwarmNetwork) -> list[Json]:
     if (row := view.networks.get(use.name)) is not None:
         return [{"Subnet": row.subnet}]
     return [
-        {key: one[name] for key, name in _RANGE_KEYS.items() if name in one}
-        for one in use.ipam.get("config", ())
+        {key: given[name] for key, name in _RANGE_KEYS.items() if name in given}
+        for given in use.ipam.get("config", ())
     ]
 
 
@@ -206,7 +208,7 @@ def network_row(view: View, network: SwarmNetwork) -> Json:
     """
     use, posted = network.use, network.posted
     ipam, ranges = posted.get("IPAM", {}), _ranges(view, network)
-    ranges += [one for one in ipam.get("Config", ()) if one not in ranges]
+    ranges += [config for config in ipam.get("Config", ()) if config not in ranges]
     return {
         "Name": use.name,
         "Id": network_id(use.name),
@@ -249,7 +251,9 @@ def attached_network(view: View, network: SwarmNetwork) -> Json:
     """Return the network as a task's `NetworksAttachments` show it."""
     use, driver, at_ms = network.use, {"Name": network.driver}, network.created_at_ms
     version = network.declared.version if network.declared else 0
-    subnets = [{"Subnet": one["Subnet"]} for one in _ranges(view, network) if "Subnet" in one]
+    subnets = [
+        {"Subnet": config["Subnet"]} for config in _ranges(view, network) if "Subnet" in config
+    ]
     return head(network_id(use.name), version, at_ms, at_ms) | {
         "Spec": {
             "Name": use.name,

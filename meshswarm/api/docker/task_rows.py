@@ -181,7 +181,10 @@ def _attachment(network: str, address: str) -> str:
 def _devices(task: Task) -> str:
     found: list[object] = []
     for grant in task.devices:
-        found += ({"NamedResourceSpec": {"Kind": grant.kind, "Value": one}} for one in grant.ids)
+        found += (
+            {"NamedResourceSpec": {"Kind": grant.kind, "Value": device_id}}
+            for device_id in grant.ids
+        )
         if not grant.ids:
             found.append({"DiscreteResourceSpec": {"Kind": grant.kind, "Value": grant.count}})
     return encoded(found)

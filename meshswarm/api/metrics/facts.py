@@ -88,7 +88,7 @@ class Facts:
 
     def _service(self, row: Service) -> ServiceFacts:
         view = self.view
-        tasks = (view.tasks[one] for one in view.tasks_by_service.get(row.id, ()))
+        tasks = (view.tasks[task_id] for task_id in view.tasks_by_service.get(row.id, ()))
         live = [task for task in tasks if task.is_live]
         return ServiceFacts(
             row,

@@ -48,7 +48,7 @@ class Each[T]:
         """Return the metric with this value for each object."""
 
         def samples(facts: Facts) -> Samples:
-            return ((self.identify(one), value(one)) for one in self.objects(facts))
+            return ((self.identify(subject), value(subject)) for subject in self.objects(facts))
 
         return Metric(name, text, self.labels, samples)
 
@@ -56,8 +56,8 @@ class Each[T]:
         """Return the metric with the value 1 and these further labels for each object."""
 
         def samples(facts: Facts) -> Samples:
-            for one in self.objects(facts):
-                yield (*self.identify(one), *(label(one) for label in more.values())), 1
+            for subject in self.objects(facts):
+                yield (*self.identify(subject), *(label(subject) for label in more.values())), 1
 
         return Metric(name, text, (*self.labels, *more), samples)
 

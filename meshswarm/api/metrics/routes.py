@@ -108,7 +108,9 @@ def _query_of(request: Request) -> Query:
 
 async def _pieces(targets: Iterator[Target], turn: asyncio.Lock) -> AsyncIterator[str]:
     def some() -> str:
-        return ",\n".join(json.dumps(group_of(one)) for one in islice(targets, TARGETS_AT_ONCE))
+        return ",\n".join(
+            json.dumps(group_of(target)) for target in islice(targets, TARGETS_AT_ONCE)
+        )
 
     before = "[\n"
     while True:

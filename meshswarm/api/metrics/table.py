@@ -33,12 +33,12 @@ def _seconds(ms: float | None) -> float | None:
     return None if ms is None else ms / 1_000
 
 
-def _service_labels(one: ServiceFacts) -> tuple[str, str]:
-    return one.row.spec.name, one.row.spec.stack or ""
+def _service_labels(facts: ServiceFacts) -> tuple[str, str]:
+    return facts.row.spec.name, facts.row.spec.stack or ""
 
 
 def _rollouts(facts: Facts) -> Iterable[tuple[ServiceFacts, Rollout]]:
-    return ((one, one.rollout) for one in facts.services if one.rollout)
+    return ((service, service.rollout) for service in facts.services if service.rollout)
 
 
 def _queues(facts: Facts) -> Iterable[tuple[str, list[Notification]]]:
@@ -52,10 +52,10 @@ def _groups(facts: Facts) -> Iterable[VolumeGroup]:
 def _copies(facts: Facts) -> Iterable[tuple[tuple[str, str], Standby, int | None]]:
     """Yield the labels, the row and the lag of each copy."""
     for row in _groups(facts):
-        for one in row.standbys:
-            status = facts.copies.get((row.id, one.node_id))
-            labels = row.names[0], name_of(facts.view, one.node_id)
-            yield labels, one, status.lag_ms if status else None
+        for standby in row.standbys:
+            status = facts.copies.get((row.id, standby.node_id))
+            labels = row.names[0], name_of(facts.view, standby.node_id)
+            yield labels, standby, status.lag_ms if status else None
 
 
 def _lost_s(row: VolumeGroup) -> float | None:
@@ -91,31 +91,33 @@ def _counted(name: str, text: str, label: str, counts: Callable[[Facts], Any]) -
 _cluster = Each[Facts]((), lambda facts: (facts,), lambda _: ())
 _own = Each[Any]((), lambda facts: (facts.status,), lambda _: ())
 _timed = Each[Any]((), lambda facts: (facts.status["metrics"],), lambda _: ())
-_peer = Each[Any](("peer",), lambda facts: facts.status["peers"], lambda one: (one["name"],))
-_node = Each[tuple[Node, Load]](("node",), lambda facts: facts.nodes, lambda one: (one[0].name,))
+_peer = Each[Any](("peer",), lambda facts: facts.status["peers"], lambda row: (row["name"],))
+_node = Each[tuple[Node, Load]](("node",), lambda facts: facts.nodes, lambda pair: (pair[0].name,))
 _requests = Each[tuple[ServiceSpec, Requests]](
     ("service", "stack"),
     lambda f: [(x.spec, f.requests[k]) for k, x in f.view.services.items() if k in f.requests],
-    lambda one: (one[0].name, one[0].stack or ""),
+    lambda pair: (pair[0].name, pair[0].stack or ""),
 )
 _service = Each[ServiceFacts](("service", "stack"), lambda facts: facts.services, _service_labels)
 _rollout = Each[tuple[ServiceFacts, Rollout]](
-    ("service", "stack"), _rollouts, lambda one: _service_labels(one[0])
+    ("service", "stack"), _rollouts, lambda pair: _service_labels(pair[0])
 )
 _job = Each[JobFacts](
     ("job_name", "stack"),  # Prometheus takes the label `job` for itself
     lambda facts: facts.jobs,
-    lambda one: (one.row.spec.name, one.row.spec.stack or ""),
+    lambda facts: (facts.row.spec.name, facts.row.spec.stack or ""),
 )
-_receiver = Each[tuple[str, list[Notification]]](("receiver",), _queues, lambda one: (one[0],))
+_receiver = Each[tuple[str, list[Notification]]](("receiver",), _queues, lambda pair: (pair[0],))
 _set = Each[VolumeGroup](("volume",), _groups, lambda row: row.names[:1])
 _copy = Each[tuple[tuple[str, str], Standby, int | None]](
     ("volume", "node"), _copies, lambda c: c[0]
 )
 _certificate = Each[Certificate](
     ("name",),
-    lambda facts: sorted(facts.view.certificates.values(), key=lambda one: one.name),
-    lambda one: (one.name,),
+    lambda facts: sorted(
+        facts.view.certificates.values(), key=lambda certificate: certificate.name
+    ),
+    lambda certificate: (certificate.name,),
 )
 
 # fmt: off
@@ -267,7 +269,7 @@ OF_CLUSTER = {
         _set("standby_copies_desired", "Copies that the volume group should have.",
              lambda s: s.policy.copies),
         _set("standby_copies_whole", "Copies that were in sync when their nodes last reported.",
-             lambda s: sum(one.state is CopyState.WHOLE for one in s.standbys)),
+             lambda s: sum(standby.state is CopyState.WHOLE for standby in s.standbys)),
         _set("takeover_running", "1 while a takeover, move or restore is under way.",
              lambda s: s.takeover is not None),
         _set("takeover_last_timestamp_seconds", "When the last one ended.",

@@ -44,7 +44,7 @@ class Query:
 
     def admits(self, labels: Mapping[str, str]) -> bool:
         """Return whether an object with these labels is asked for."""
-        wanted = (one.partition("=") for one in self.labels)
+        wanted = (label.partition("=") for label in self.labels)
         return all(key in labels and (not sign or labels[key] == it) for key, sign, it in wanted)
 
 
@@ -114,7 +114,9 @@ ROLES: Mapping[str, Callable[[View, Query], Iterator[Target]]] = {
 
 
 def _services(view: View, query: Query) -> Iterator[Service]:
-    return (one for one in view.sorted_services() if query.admits(_service_labels(one.spec)))
+    return (
+        service for service in view.sorted_services() if query.admits(_service_labels(service.spec))
+    )
 
 
 def _in_networks(
@@ -122,7 +124,7 @@ def _in_networks(
 ) -> Iterator[Target]:
     """Yield each address with each published TCP port, or else with the port of the query."""
     key = f"{owner}_port_publish_mode"
-    ports = [(one.published, {key: _mode(one)}) for one in spec.ports if _is_scraped(one)]
+    ports = [(port.published, {key: _mode(port)}) for port in spec.ports if _is_scraped(port)]
     for use in spec.networks:
         if use.name in addresses:
             for port, mode in ports or [(query.port, {})]:

@@ -59,12 +59,18 @@ def status(view: View, now_ms: int) -> Listing:
     # Alerts are stored only for receivers. Without a row, some can only say that they fire now.
     alerts = [evolve(x, since_ms=0) if x.since_ms == now_ms else x for x in firing(view, now_ms)]
     failed = sorted((n for n in view.notifications.values() if n.error), key=lambda n: n.receiver)
-    rows = [*map(alert_row, alerts), *(_undelivered_row(view, one, now_ms) for one in failed)]
-    began = [*(one.since_ms for one in alerts), *(one.created_at_ms for one in failed)]
+    rows = [
+        *map(alert_row, alerts),
+        *(_undelivered_row(view, notification, now_ms) for notification in failed),
+    ]
+    began = [
+        *(alert.since_ms for alert in alerts),
+        *(notification.created_at_ms for notification in failed),
+    ]
     since = {row["name"]: age(at, now_ms) for row, at in zip(rows, began, strict=True) if at}
-    for name, one in sorted(view.alert_receivers.items()):
-        if one.test_error and not one.gets_alerts:
-            message = f"{name} does not get its heartbeats: {one.test_error}"
+    for name, receiver in sorted(view.alert_receivers.items()):
+        if receiver.test_error and not receiver.gets_alerts:
+            message = f"{name} does not get its heartbeats: {receiver.test_error}"
             rows.append(_other_row("undelivered", name, "retrying", message))
     if is_held(view):
         rows.insert(0, _other_row("hold", "cluster", "held", f"{ON_HOLD}; {RESUME}"))
@@ -97,7 +103,9 @@ def alert_row(alert: Alert) -> Row:
 
 def _undelivered_row(view: View, first: Notification, now_ms: int) -> Row:
     queue = queue_of(view, first.receiver)
-    keys = list(dict.fromkeys(change.alert.key for one in queue for change in one.changes))
+    keys = list(
+        dict.fromkeys(change.alert.key for notification in queue for change in notification.changes)
+    )
     about = first_few(keys, 1)
     message = (
         f"{first.receiver} has not got {about}: {first.error}; "

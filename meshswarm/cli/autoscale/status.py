@@ -74,7 +74,7 @@ def step_row(step: Step) -> Row:
 def _needs(setting: Autoscale, verdict: ScalingDecision | None) -> Sequence[Need]:
     if verdict is not None:
         return verdict.needs
-    return [Need(metric=one.metric, target=one.value) for one in setting.targets]
+    return [Need(metric=target.metric, target=target.value) for target in setting.targets]
 
 
 def targets(setting: Autoscale, verdict: ScalingDecision | None) -> Listing:

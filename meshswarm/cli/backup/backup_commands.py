@@ -166,8 +166,8 @@ def ls(
     async def make(client: Client, view: View) -> Listing:
         found = await copies.gathered(client, view, say_notice, with_sizes=True)
         if name is not None:
-            names = {one.name for one in copies.choice_of(view, found, name).sources}
-            found = [own for one in found if (own := one.only(names)).content.parts]
+            names = {data.name for data in copies.choice_of(view, found, name).sources}
+            found = [own for copy in found if (own := copy.only(names)).content.parts]
         return rows.copy_listing(view, found)
 
     show_list(
@@ -220,11 +220,11 @@ def remove(
     found = ask(options, find)
     for copy in found:
         copies.check_removable(copy)
-    data = listed(sorted({part.name for one in found for part in one.content.parts}), most=5)
+    data = listed(sorted({part.name for copy in found for part in copy.content.parts}), most=5)
     confirm(f"this deletes {listed(names)}, with earlier data of {data}", "Delete?", yes=yes)
     for copy in found:
         ask(options, partial(copies.remove, copy=copy))
-    show(options, effects([(one.name, "removed") for one in found]))
+    show(options, effects([(copy.name, "removed") for copy in found]))
 
 
 @app.command("drill")

@@ -31,7 +31,7 @@ class CommandAfterCopy(execute.CommandAtEnd):
 
     def is_own_argument(self, word: str, own: Sequence[str], before: Sequence[str]) -> bool:
         """Return whether the word names the service or, in place of `--at`, the copy."""
-        has_at = any(one.partition("=")[0] == "--at" for one in before)
+        has_at = any(other.partition("=")[0] == "--at" for other in before)
         return not own or (len(own) == 1 and not has_at and _COPY.match(word) is not None)
 
 
@@ -80,9 +80,11 @@ def open_(
         say(f"{plan.title}: opening {restoring.copy_in_words(view, plan)} on {node_name}")
         comment_on_choice(view, choice, [plan])
         own = (
-            one for one in choice.sources if is_in_use(view, one) and plan.trials[0] in one.slots
+            data
+            for data in choice.sources
+            if is_in_use(view, data) and plan.trials[0] in data.slots
         )
-        if missing := sorted({one.name for one in own} - set(plan.names)):
+        if missing := sorted({data.name for data in own} - set(plan.names)):
             say(f"note: this copy has no data of {listed(missing)}")
         if plan.opening and plan.opening.is_idle and not no_start:
             say(f"note: {plan.title} cannot run alone on this copy, so you get only its files")

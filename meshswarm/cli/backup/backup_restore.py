@@ -157,5 +157,5 @@ def _check_options(ctx: typer.Context) -> None:
 
 
 def _refuse(ctx: typer.Context, parameters: tuple[str, ...], why: str) -> None:
-    if given := [one.replace("_", "-") for one in parameters if ctx.params[one]]:
+    if given := [parameter.replace("_", "-") for parameter in parameters if ctx.params[parameter]]:
         raise typer.BadParameter(f"this option {why}", param_hint=f"--{given[0]}")

@@ -82,7 +82,7 @@ def _confirm(
     taken = {row.source_of(name) for row in rows for name in row.names}
     slots = {slot for row in rows for slot in row.slots}
     left = (x for x in choice.sources if is_in_use(view, x) and not slots.intersection(x.slots))
-    if not choice.paths and (names := sorted({one.name for one in left} - taken)):
+    if not choice.paths and (names := sorted({data.name for data in left} - taken)):
         say(f"not restored: {listed(names, most=10)}")
     at_ms = min(time_of_copy(view, row) for row in rows)
     comment_on_choice(view, choice, rows)
@@ -108,8 +108,8 @@ def comment_on_choice(view: View, choice: Choice, rows: Sequence[Restore]) -> No
     at_ms = min(time_of_copy(view, row) for row in rows)
     if choice.copy is None and choice.until_ms is None and at_ms:
         newer = (x for x in choice.copies if x.content.started_at_ms > at_ms and x.origin)
-        for copy in (one for one in newer if one.kind != REPLACED):
-            if any(part_for(copy.content, one) for one in choice.sources):
+        for copy in (copy for copy in newer if copy.kind != REPLACED):
+            if any(part_for(copy.content, data) for data in choice.sources):
                 say(f"note: {copy.name} is newer; choose it with --at {copy.name}")
                 return
 
@@ -121,7 +121,7 @@ async def _naming_replaced(
     """Name the data that the block has replaced, even if a service does not start afterwards."""
 
     async def name() -> None:
-        known, names = {one.name for one in choice.copies}, {x for row in rows for x in row.names}
+        known, names = {copy.name for copy in choice.copies}, {x for row in rows for x in row.names}
         with suppress(Unavailable):  # `backup ls` has it too
             view = await client.read(*copies.TABLES)
             for copy in await copies.gathered(client, view):
@@ -143,10 +143,10 @@ async def _naming_replaced(
 
 def _with_file(view: View, choice: Choice, file: files.VolumeArchive) -> Choice:
     """Return the choice with the file as its copy. The file stands for one of the volumes."""
-    living = [one for one in with_paths(view, choice)[0] if one.node_id]
-    meant = [one for one in living if one.name == file.note.volume] or living
+    living = [data for data in with_paths(view, choice)[0] if data.node_id]
+    meant = [data for data in living if data.name == file.note.volume] or living
     if len(meant) != 1 or meant[0].node_id is None:
-        names = listed(sorted({one.name for one in meant})) or "none"
+        names = listed(sorted({data.name for data in meant})) or "none"
         raise Invalid(
             f"a file holds only one volume, but {choice.name} has {len(meant)}: {names}",
             hint="name one volume, or one replica as SERVICE.SLOT",

@@ -33,19 +33,19 @@ def part_row(part: Part) -> Row:
 
 def backup_row(backup: Backup) -> Row:
     """Return a backup."""
-    saved = [one for one in backup.parts if one.snapshot]
+    saved = [part for part in backup.parts if part.snapshot]
     ended = "whole" if backup.is_whole else "partial" if saved else "failed"
-    notes = [f"{one.name} has shrunk" for one in saved if one.has_shrunk]
-    notes += [f"{one.name} changed while it was read" for one in saved if one.is_torn]
+    notes = [f"{part.name} has shrunk" for part in saved if part.has_shrunk]
+    notes += [f"{part.name} changed while it was read" for part in saved if part.is_torn]
     return {
         "name": backup.id,
         "started_at": instant(backup.started_at_ms),
         "ended_at": instant(backup.ended_at_ms) if backup.ended_at_ms else None,
         "state": ended if backup.ended_at_ms else "running",
-        "size_bytes": sum(one.size_bytes for one in saved),
-        "added_bytes": sum(one.added_bytes for one in saved),
+        "size_bytes": sum(part.size_bytes for part in saved),
+        "added_bytes": sum(part.added_bytes for part in saved),
         "message": backup.summary or first_few(notes, 2),
-        "parts": [part_row(one) for one in backup.parts],
+        "parts": [part_row(part) for part in backup.parts],
     }
 
 
@@ -58,8 +58,8 @@ def backup_listing(rows: Sequence[Backup], now_ms: int) -> Listing:
     by_id = {row.id: row for row in rows}
 
     def contents(row: Row) -> str:
-        saved = [one for one in by_id[str(row["name"])].parts if one.snapshot]
-        return first_few(list(dict.fromkeys(one.name for one in reversed(saved))), 4)
+        saved = [part for part in by_id[str(row["name"])].parts if part.snapshot]
+        return first_few(list(dict.fromkeys(part.name for part in reversed(saved))), 4)
 
     columns = (
         Column("BACKUP", "name", is_kept=True),
@@ -71,7 +71,7 @@ def backup_listing(rows: Sequence[Backup], now_ms: int) -> Listing:
         Column("MESSAGE", "message", is_note=True),
     )
     empty = "there is no backup yet; `meshswarm backup run` makes one"
-    return Listing(columns=columns, rows=[backup_row(one) for one in rows], if_empty=empty)
+    return Listing(columns=columns, rows=[backup_row(backup) for backup in rows], if_empty=empty)
 
 
 def copy_row(view: View, copy: Copy) -> Row:
@@ -86,13 +86,13 @@ def copy_row(view: View, copy: Copy) -> Row:
 
 def copy_listing(view: View, copies: Sequence[Copy]) -> Listing:
     """Return a table of copies, with their times as `--at` reads them."""
-    by_name = {one.name: one for one in copies}
+    by_name = {copy.name: copy for copy in copies}
 
     def time(row: Row) -> str:
         return utc_time(by_name[str(row["name"])].content.started_at_ms).removesuffix(" UTC")
 
     def contents(row: Row) -> str:
-        saved = [one.name for one in by_name[str(row["name"])].content.parts if one.snapshot]
+        saved = [part.name for part in by_name[str(row["name"])].content.parts if part.snapshot]
         return first_few(list(dict.fromkeys(saved)), 3)
 
     def why(row: Row) -> str:
@@ -114,7 +114,7 @@ def copy_listing(view: View, copies: Sequence[Copy]) -> Listing:
     )
     way = "backup run" if backups.plan_of(view) else "backup enable REPOSITORY"
     empty = f"there is no backup yet, and no other copy; begin with `meshswarm {way}`"
-    rows = [{**backup_row(one.content), **copy_row(view, one)} for one in copies]
+    rows = [{**backup_row(copy.content), **copy_row(view, copy)} for copy in copies]
     return Listing(columns=columns, rows=rows, if_empty=empty)
 
 
@@ -138,7 +138,7 @@ def restore_listing(view: View, rows: Sequence[Restore]) -> Listing:
         Column("NODE", "node"),
         Column("RESULT", "message", is_note=True),
     )
-    return Listing(columns=columns, rows=[restore_row(view, one) for one in rows])
+    return Listing(columns=columns, rows=[restore_row(view, restore) for restore in rows])
 
 
 def status_document(view: View, now_ms: int) -> Row:
@@ -155,12 +155,18 @@ def status_document(view: View, now_ms: int) -> Row:
         "next_backup_at": instant(backup_ms) if backup_ms else None,
         "next_drill_at": instant(drill_ms) if drill_ms else None,
         "last_backup": next(map(backup_row, backups.newest_first(view)), None),
-        "drills": [restore_row(view, one) for one in rows if one.is_drill],
-        "restores": [restore_row(view, one) for one in rows if one.swaps],
-        "opened": [restore_row(view, one) for one in rows if one.opening and not one.is_over],
-        "unsaved": sorted({one.name for one in backups.unsaved(view)}),
+        "drills": [restore_row(view, restore) for restore in rows if restore.is_drill],
+        "restores": [restore_row(view, restore) for restore in rows if restore.swaps],
+        "opened": [
+            restore_row(view, restore)
+            for restore in rows
+            if restore.opening and not restore.is_over
+        ],
+        "unsaved": sorted({data.name for data in backups.unsaved(view)}),
         "excluded": _excluded(view),
-        "troubles": [f"{one.text}: {one.command}" for one in backups.troubles(view, now_ms)],
+        "troubles": [
+            f"{trouble.text}: {trouble.command}" for trouble in backups.troubles(view, now_ms)
+        ],
     }
 
 
@@ -175,7 +181,10 @@ def status_lines(view: View, now_ms: int) -> Iterator[tuple[str, str]]:
         yield "on hold", f"this cluster was restored; {backups.RESUME}"
     elif not plan.is_enabled:
         yield "disabled", "to follow the schedules again: meshswarm backup enable"
-    yield from (("trouble", f"{one.text}: {one.command}") for one in backups.troubles(view, now_ms))
+    yield from (
+        ("trouble", f"{trouble.text}: {trouble.command}")
+        for trouble in backups.troubles(view, now_ms)
+    )
     yield "repository", plan.repository
     for last in backups.newest_first(view)[:1]:
         when, state = utc_time(last.started_at_ms), _state(backup_row(last))
@@ -185,7 +194,7 @@ def status_lines(view: View, now_ms: int) -> Iterator[tuple[str, str]]:
     rules = asdict(plan.keep).items() if plan.keep else ()
     yield "keep", ",".join(f"{rule}={amount}" for rule, amount in rules if amount) or "all"
     unnamed = never_saved(view)
-    yield "not saved yet", ", ".join(sorted({one.name for one in backups.unsaved(view)}))
+    yield "not saved yet", ", ".join(sorted({data.name for data in backups.unsaved(view)}))
     yield "excluded", ", ".join(_excluded(view))
     yield "never saved", f"the unnamed volumes of {listed(unnamed)}" if unnamed else ""
     yield from work_lines(view, now_ms)
@@ -202,8 +211,8 @@ def work_lines(view: View, now_ms: int) -> Iterator[tuple[str, str]]:
 
 def _excluded(view: View) -> list[str]:
     data = backups.data_in(view)
-    folders = {f"{one.name}/{folder}" for one in data for folder in one.skipped}
-    return sorted(folders | {one.name for one in data if one.is_excluded})
+    folders = {f"{other.name}/{folder}" for other in data for folder in other.skipped}
+    return sorted(folders | {other.name for other in data if other.is_excluded})
 
 
 def _by_time(view: View) -> list[Restore]:

@@ -126,9 +126,12 @@ def credentials(
             check_role(me.name, me.access, TABLE_NEEDS[Table.CREDENTIALS])
         now = now_ms()
         rows = [
-            credential_row(one, holder.name, now)
-            for one in sorted(view.credentials.values(), key=lambda one: (one.since_ms, one.id))
-            if (holder := holder_of(view, one, now)) is not None
+            credential_row(credential, holder.name, now)
+            for credential in sorted(
+                view.credentials.values(),
+                key=lambda credential: (credential.since_ms, credential.id),
+            )
+            if (holder := holder_of(view, credential, now)) is not None
         ]
         empty = "no client can log in over HTTP; `meshswarm client token NAME` changes that"
         return Listing(columns=columns, rows=rows, name_key="id", if_empty=empty)
@@ -185,7 +188,7 @@ def _lifetime_ms(expires: str) -> int | None:
 
 
 async def _member_id(client: Client, name: str) -> NodeId:
-    for one in (await client.read(Table.MEMBERS)).members.values():
-        if one.name == name and one.role is MemberRole.CLIENT and not one.is_removed:
-            return one.id
+    for member in (await client.read(Table.MEMBERS)).members.values():
+        if member.name == name and member.role is MemberRole.CLIENT and not member.is_removed:
+            return member.id
     raise NotFound(f"there is no client {name}", hint=f"meshswarm client add {name} --role view")

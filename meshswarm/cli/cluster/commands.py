@@ -203,7 +203,9 @@ async def _statuses(client: Client) -> tuple[list[Answer], list[str]]:
             view = await client.read(*git.TABLES)
     except MeshswarmError, TimeoutError:
         return answers, ["the leader did not report the git sources; try `meshswarm git ls`"]
-    return answers, [f"{one.text}\n hint: {one.hint}" for _, one in troubles(view, now_ms())]
+    return answers, [
+        f"{remark.text}\n hint: {remark.hint}" for _, remark in troubles(view, now_ms())
+    ]
 
 
 @app.command("log")

@@ -41,14 +41,14 @@ def refuse_needless(outlook: Outlook) -> None:
     """
     own, survivor = outlook.manager, outlook.survivor
     found = [answer.status for answer in outlook.answers if answer.status is not None]
-    leading = next((one.name for one in found if one.raft_state == "Leader"), None)
+    leading = next((status.name for status in found if status.raft_state == "Leader"), None)
     if leading is not None:
         raise Conflict(
             f"the cluster works: {leading} leads",
             hint=f"start {own}, and it gets what it lacks from the others",
         )
-    sound = [one for one in found if one.last_index and not one.recovering]
-    voting = [one.name for one in sound if one.name in survivor.others]
+    sound = [status for status in found if status.last_index and not status.recovering]
+    voting = [status.name for status in sound if status.name in survivor.others]
     needed = (len(survivor.others) + 1) // 2 + 1
     if not outlook.damage and len(voting) + 1 >= needed:
         raise Conflict(

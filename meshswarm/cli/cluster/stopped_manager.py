@@ -37,7 +37,9 @@ class StoppedManager:
 
     async def others(self) -> list[Answer]:
         """Ask the other managers for their status, in this manager's name."""
-        managers = [one for one in self.membership.managers if one.id != self.identity.node_id]
+        managers = [
+            manager for manager in self.membership.managers if manager.id != self.identity.node_id
+        ]
         async with connected(self.keys, name=self.identity.name, managers=managers) as client:
             return await client.statuses()
 

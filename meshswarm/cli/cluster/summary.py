@@ -100,13 +100,13 @@ async def _rows(client: Client) -> dict[str, object]:
     verdicts = await verdicts_of(client, view, answers=measures.answers)
     return {
         "problems": _problem_rows(view, measures),
-        "verdicts": [verdict_row(one) for one in verdicts],
+        "verdicts": [verdict_row(verdict) for verdict in verdicts],
     }
 
 
 def _problem_rows(view: View, measures: Measures) -> list[dict[str, object]]:
     folds = folded(problems_in(view, now_ms(), measures))
-    return [problem_row(one) for fold in folds for one in (fold.cause, *fold.effects)]
+    return [problem_row(problem) for fold in folds for problem in (fold.cause, *fold.effects)]
 
 
 def summary(
@@ -119,22 +119,26 @@ def summary(
     """Return each cause with the apps that it has hit, the cluster's size, and the verdicts."""
     problems = problems_in(view, at_ms, Measures(answers=answers, requests=requests or {}))
     folds = folded(problems)
-    found = _merged([one for one in folds if one.cause.is_trouble])
+    found = _merged([fold for fold in folds if fold.cause.is_trouble])
     lines = [f"something is wrong: {count(len(found), 'problem')}" if found else "all is well"]
-    lines += (line for one in found[:MOST_TOLD] for line in _fold_lines(one, at_ms))
+    lines += (line for fold in found[:MOST_TOLD] for line in _fold_lines(fold, at_ms))
     lines += [f"  - and {len(found) - MOST_TOLD} more"] if len(found) > MOST_TOLD else []
     ready = sum(state_in_words(node) == NodeState.READY.value for node in view.nodes.values())
-    services = sum(not (one.spec.mode.is_job or is_trial(one)) for one in view.services.values())
+    services = sum(
+        not (service.spec.mode.is_job or is_trial(service)) for service in view.services.values()
+    )
     nodes = f"{ready} of {count(len(view.nodes), 'node')} ready"
-    nodes += "".join(f" ({one.name} is a witness)" for one in view.sorted_nodes() if one.is_witness)
+    nodes += "".join(
+        f" ({node.name} is a witness)" for node in view.sorted_nodes() if node.is_witness
+    )
     lines.append(f"{nodes}, {count(services, 'service')}")
     busy = (pair for pair in (requests or {}).items() if pair[1].per_s)
-    for key, one in sorted(busy, key=lambda x: (-x[1].error_share, -x[1].per_s))[:MOST_TOLD]:
-        lines += [f"{view.services[key].spec.name}: {one}"] if key in view.services else []
+    for key, other in sorted(busy, key=lambda x: (-x[1].error_share, -x[1].per_s))[:MOST_TOLD]:
+        lines += [f"{view.services[key].spec.name}: {other}"] if key in view.services else []
     lines += verdict_lines(verdicts)
     calm = (fold.cause for fold in folds if not fold.cause.is_trouble)
     notes = [cause for cause in calm if cause.severity is NOTE or cause.code is Code.PLAIN_TRAFFIC]
-    lines += (f"note: {one.sentence}" for one in notes[:MOST_TOLD])
+    lines += (f"note: {problem.sentence}" for problem in notes[:MOST_TOLD])
     lines += ["for more: meshswarm why NAME, or meshswarm doctor"] if found else []
     return lines
 

@@ -80,10 +80,10 @@ def add_node(
 async def _add(client: Client, cluster: ClusterSection, new: NewNode, pair: KeyPair) -> None:
     """Write the files, then add the node to the cluster; remove the files if it is refused."""
     managers = [
-        PeerRow(name=one.name, public_key=one.public_key, address=one.address)
-        for one in await client.managers()
+        PeerRow(name=manager.name, public_key=manager.public_key, address=manager.address)
+        for manager in await client.managers()
     ]
-    if new.address and host_of(new.address) in {host_of(one.address) for one in managers}:
+    if new.address and host_of(new.address) in {host_of(manager.address) for manager in managers}:
         new = evolve(new, data_dir=f"{new.name}.data")
     # A new manager starts as a worker, and gets its role from the others with all that it needs.
     own = PeerRow(name=new.name, public_key=pair.public, address=new.address, role=NodeRole.WORKER)

@@ -217,7 +217,9 @@ def addresses_of(services: Iterable[ServiceSpec]) -> list[str]:
     """Return a line for each service with a TCP port on every node: where this host reaches it."""
     lines = []
     for spec in services:
-        ports = (one for one in spec.task.ports if one.is_ingress and one.protocol is Protocol.TCP)
+        ports = (
+            port for port in spec.task.ports if port.is_ingress and port.protocol is Protocol.TCP
+        )
         if port := next(ports, None):
             scheme = "http://" if port.target in HTTP_PORTS else ""
             lines.append(f"{spec.name} is at {scheme}127.0.0.1:{port.published}")

@@ -109,8 +109,8 @@ async def inspected(
     answers = await survey(client, chosen_nodes(view, nodes), _KINDS, sizes_within_s)
     answers.warn(say_notice)
     copies = ClusterVolumes(view, answers.items)
-    names = [in_project(view, one, set(copies.names())) for one in names]
-    return [copies.document(one) for name in names for one in _find(view, copies, name, nodes)]
+    names = [in_project(view, name, set(copies.names())) for name in names]
+    return [copies.document(copy) for name in names for copy in _find(view, copies, name, nodes)]
 
 
 async def remove_named(
@@ -126,7 +126,7 @@ async def remove_named(
     answers = await survey(client, chosen_nodes(view, nodes, to_act=True), _KINDS, 0)
     answers.warn(say_notice)
     copies, needs, planned = ClusterVolumes(view, answers.items), Needs(view), []
-    for name in dict.fromkeys(in_project(view, one, set(copies.names())) for one in names):
+    for name in dict.fromkeys(in_project(view, name, set(copies.names())) for name in names):
         refuse_path(name)
         found = _find(view, copies, name, nodes)
         places = [str(node_name(view, copy.node_id)) for copy in found]
@@ -159,7 +159,7 @@ def _find(
     if not nodes:
         refuse_undeployed(view, [name], kind="volume")
     where = f" on {listed(nodes)}" if nodes else ""
-    hint = meant(name, [one for one in copies.names() if one != name], "meshswarm volume ls")
+    hint = meant(name, [other for other in copies.names() if other != name], "meshswarm volume ls")
     if (held := view.held_volumes.get(name)) and held.names:
         hint = f"{name} is a slot, which has {listed(held.names)}"
     raise NotFound(f"the cluster has no volume {name!r}{where}", hint=hint)

@@ -53,7 +53,7 @@ def unused(
     """Yield the node's items that nobody uses, in the order of their removal."""
     free = [item for item in items if not needs.of(node.id, item)]
     ended = {item.id for item in free if item.kind is ItemKind.CONTAINER}
-    for item in sorted(free, key=lambda one: (list(ItemKind).index(one.kind), one.title)):
+    for item in sorted(free, key=lambda item: (list(ItemKind).index(item.kind), item.title)):
         is_held = any(holder.task_id not in ended for holder in item.holders)
         if is_held or item.is_cluster_image:
             continue
@@ -103,5 +103,5 @@ def listing(findings: Sequence[Finding]) -> Listing:
             Column("EFFECT", "effect", is_kept=True),
             Column("MESSAGE", "message", is_note=True),
         ),
-        rows=[one.row() for one in sorted(findings, key=lambda one: one.node.name)],
+        rows=[finding.row() for finding in sorted(findings, key=lambda finding: finding.node.name)],
     )

@@ -42,7 +42,7 @@ def prune(options: Options, scope: Scope, *, dry_run: bool, yes: bool) -> None:
     findings, answers = ask(options, lambda client: find(client, scope))
     answers.warn(say_notice)
     denials: list[Denied] = []
-    if not any(one.effect == UNUSED for one in findings):
+    if not any(finding.effect == UNUSED for finding in findings):
         summary = "nothing to remove"
     elif dry_run:
         summary = f"would remove {_total(findings, UNUSED)}"
@@ -56,7 +56,9 @@ def prune(options: Options, scope: Scope, *, dry_run: bool, yes: bool) -> None:
     say(summary)
     if denials:
         raise denials[0]
-    missed = sorted({*answers.silent, *(one.node.name for one in findings if one.effect == FAILED)})
+    missed = sorted(
+        {*answers.silent, *(finding.node.name for finding in findings if finding.effect == FAILED)}
+    )
     if missed and not dry_run:
         hint = "see `meshswarm node ls`, and repeat the command"
         raise Unavailable(f"could not prune everything on {listed(missed)}", hint=hint)
@@ -107,30 +109,30 @@ async def carry_out(
     view = await client.read(*TABLES)
     done: list[Finding] = []
 
-    async def removed(one: Finding) -> Finding:
+    async def removed(finding: Finding) -> Finding:
         try:
-            if one.item is None:
-                return evolve(await _tidy(client, one, dry_run=False), effect=REMOVED)
-            await remove(client, view, one.node, one.item, tell=say_notice)
+            if finding.item is None:
+                return evolve(await _tidy(client, finding, dry_run=False), effect=REMOVED)
+            await remove(client, view, finding.node, finding.item, tell=say_notice)
         except MeshswarmError as error:
             if isinstance(error, Denied):
                 denials.append(error)
             effect = KEPT if isinstance(error, Conflict | Denied) else FAILED
-            return evolve(one, effect=effect, message=error.message)
-        return evolve(one, effect=REMOVED)
+            return evolve(finding, effect=effect, message=error.message)
+        return evolve(finding, effect=REMOVED)
 
     async def clear(node: Node) -> None:
         failure = ""
-        for one in (one for one in planned if one.node.id == node.id):
-            if one.effect != UNUSED:
-                done.append(one)
+        for finding in (finding for finding in planned if finding.node.id == node.id):
+            if finding.effect != UNUSED:
+                done.append(finding)
             elif failure:  # each further item would wait for the same node or engine
-                done.append(evolve(one, effect=FAILED, message=failure))
+                done.append(evolve(finding, effect=FAILED, message=failure))
             else:
-                done.append(result := await removed(one))
+                done.append(result := await removed(finding))
                 failure = result.message if result.effect == FAILED else ""
 
-    await on_each({one.node.id: one.node for one in planned}.values(), clear)
+    await on_each({finding.node.id: finding.node for finding in planned}.values(), clear)
     return done
 
 
@@ -150,7 +152,7 @@ async def _tidy(client: Client, cache: Finding, *, dry_run: bool) -> Finding:
 
 
 def _total(findings: Sequence[Finding], effect: str) -> str:
-    sizes = [one.size_bytes or 0 for one in findings if one.effect == effect]
+    sizes = [finding.size_bytes or 0 for finding in findings if finding.effect == effect]
     return count(len(sizes), "item") + (f" of at least {size(sum(sizes))}" if any(sizes) else "")
 
 

@@ -98,9 +98,11 @@ class ClusterVolumes:
         view, rows = self._view, []
         for held in sorted(view.held_volumes.values(), key=_order):
             nodes = filter(None, (held.node_id, *sorted(set(held.elsewhere.values()))))
-            names = {one: sorted(names_on(held, one)) for one in nodes}
+            names = {node_id: sorted(names_on(held, node_id)) for node_id in nodes}
             rows += [
-                self.row(held, *one) for one in names.items() if not self._is_superseded(held, *one)
+                self.row(held, *pair)
+                for pair in names.items()
+                if not self._is_superseded(held, *pair)
             ]
         loose = self._sorted(copy for copy in self._copies.values() if not copy.slots)
         rows += [self.row(None, copy.node_id, [copy.name]) for copy in loose]
@@ -140,7 +142,7 @@ class ClusterVolumes:
         """Return the row of a slot's volumes on a node, or of one volume without a slot."""
         view, service = self._view, held.service if held and held.slot != RESTORED else ""
         copies = [self._copies[engine_name(view, node_id, name), node_id] for name in names]
-        sizes = {one.name: one.item.size_bytes if one.item else None for one in copies}
+        sizes = {copy.name: copy.item.size_bytes if copy.item else None for copy in copies}
         last = held if held and held.node_id == node_id else None
         uses = {self._use_of(copy) for copy in copies}
         group = group_among(view, names, (node_id,))
@@ -159,7 +161,7 @@ class ClusterVolumes:
             "size_bytes": _sum(list(sizes.values())),
             "sizes": sizes,
             "use": next((use for use in ("used", "missing", "needed") if use in uses), "unused"),
-            "standbys": group and [self.standby(group, one) for one in group.standbys],
+            "standbys": group and [self.standby(group, standby) for standby in group.standbys],
             "takeover": group.takeover.kind.value if group and group.takeover else None,
         }
 
@@ -209,10 +211,10 @@ class ClusterVolumes:
     def _unnamed(self, held: HeldVolumes, node_id: NodeId) -> tuple[int | None, str]:
         """Return the size and use of a slot's unnamed volumes."""
         slot = f"{held.unnamed_of}.{0 if held.slot == node_id else held.slot}"
-        sizes = [one.size_bytes for one in self._stored.get(node_id, ()) if one.slot == slot]
+        sizes = [item.size_bytes for item in self._stored.get(node_id, ()) if item.slot == slot]
         total = _sum(sizes)
         live = (task for task in self._view.tasks_on(node_id) if task.is_live)
-        if any((one.service_id, slot_of(one)) == (held.unnamed_of, held.slot) for one in live):
+        if any((task.service_id, slot_of(task)) == (held.unnamed_of, held.slot) for task in live):
             return total, "used"
         if not sizes and node_id in self._stored:
             return total, "missing"
@@ -235,7 +237,7 @@ class ClusterVolumes:
         )
 
     def _sorted(self, copies: Iterable[VolumeCopy]) -> list[VolumeCopy]:
-        return sorted(copies, key=lambda one: (one.name, node_name(self._view, one.node_id)))
+        return sorted(copies, key=lambda copy: (copy.name, node_name(self._view, copy.node_id)))
 
 
 def _order(held: HeldVolumes) -> tuple[str, int, str]:

@@ -134,16 +134,18 @@ def _is_there(file: Path) -> bool:
 
 def in_words(findings: Sequence[Finding], width: int | None, *, show_all: bool) -> Iterator[str]:
     """Yield the findings as people read them: each cause with its effects, the worst first."""
-    drawn = {id(one.problem): one for one in findings if one.problem is not None}
-    folds = folded([one.problem for one in findings if one.problem is not None])
-    groups = [[drawn[id(one)] for one in (fold.cause, *fold.effects)] for fold in folds]
-    groups += [[one] for one in findings if one.problem is None]
+    drawn = {id(finding.problem): finding for finding in findings if finding.problem is not None}
+    folds = folded([finding.problem for finding in findings if finding.problem is not None])
+    groups = [[drawn[id(problem)] for problem in (fold.cause, *fold.effects)] for fold in folds]
+    groups += [[finding] for finding in findings if finding.problem is None]
     groups.sort(key=lambda group: min(map(_urgency, group)))
     for cause, *effects in (x for x in groups if show_all or x[0].level is not Level.OK):
         yield from _lines(cause, "", width)
-        for one in effects:
-            is_repeated = (one.where, one.hint) == (cause.where, cause.hint)
-            yield from _lines(evolve(one, where="", hint="") if is_repeated else one, "  ", width)
+        for effect in effects:
+            is_repeated = (effect.where, effect.hint) == (cause.where, cause.hint)
+            yield from _lines(
+                evolve(effect, where="", hint="") if is_repeated else effect, "  ", width
+            )
     troubled = {finding.check for finding in findings if finding.level is not Level.OK}
     well = dict.fromkeys(each.check for each in findings if each.check not in troubled)
     if well and not show_all:

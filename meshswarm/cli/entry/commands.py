@@ -283,7 +283,7 @@ def changes_of(**given: Any) -> dict[str, Any]:
         option, read = _READERS.get(name, ("", lambda same: same))
         try:
             if isinstance(value, list):
-                items = tuple(dict.fromkeys(read(one) for one in value if one))
+                items = tuple(dict.fromkeys(read(item) for item in value if item))
                 changes[name] = dict(items) if name == "labels" else items
             elif value is not None:
                 changes[name] = read(value) if value else getattr(EntrySettings(), name)
@@ -312,7 +312,7 @@ def _roots(path: str) -> str:
     with Path(path).open(encoding="ascii", errors="replace") as file:
         text = file.read(MAX_PEM_BYTES + 1)
     pattern = r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----"
-    roots = "".join(f"{one}\n" for one in re.findall(pattern, text))
+    roots = "".join(f"{found}\n" for found in re.findall(pattern, text))
     if len(text) > MAX_PEM_BYTES or not 0 < len(roots) <= MAX_ROOTS_BYTES:
         raise Unfit(f"{path} must have certificates as PEM, of at most {MAX_ROOTS_BYTES} bytes")
     return roots

@@ -68,7 +68,7 @@ def dns(
         "provider": provider,
         "secret": secret,
         "zones": tuple(sorted(set(map(host_name, zones)))) if zones else None,
-        "options": dict(one.partition("=")[::2] for one in option if one) if option else None,
+        "options": dict(text.partition("=")[::2] for text in option if text) if option else None,
         "challenge_wait_s": challenge_wait,
     }
     changes = {key: value for key, value in given.items() if value is not None}

@@ -87,7 +87,9 @@ def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:
         "floating": [floating_row(view, entry)] if entry and is_floating else [],
         "nodes": nodes,
         "routes": [route_row(view, part, router) for part in parts for router in part.routers],
-        "dns": [domain_row(one, entry.dns.error) for one in entry.dns.domains] if entry else [],
+        "dns": [domain_row(records, entry.dns.error) for records in entry.dns.domains]
+        if entry
+        else [],
         "certificates": [with_due_redirect(row, parts) for row in certificates],
         "problems": list(route_problems(view, parts, statuses)),
         "settings": _plain(settings) if entry else None,
@@ -97,19 +99,21 @@ def document(view: View, statuses: Statuses, at_ms: int) -> dict[str, Any]:
 def narrowed(whole: Mapping[str, Any], filters: Sequence[Filter]) -> dict[str, Any]:
     """Return the document without the rows that have a filter's key and do not pass it."""
     known = {key for table in _COLUMNS for row in whole[table] for key in row}
-    if known and (unknown := [one.key for one in filters if one.key not in known]):
+    if known and (unknown := [check.key for check in filters if check.key not in known]):
         message = f"rows have no {unknown[0]!r}; they have {', '.join(sorted(known))}"
         raise typer.BadParameter(message, param_hint="--filter")
 
     def passes(row: Row) -> bool:
-        return all(one.holds(row) for one in filters if one.key in row)
+        return all(check.holds(row) for check in filters if check.key in row)
 
     return {**whole, **{table: list(filter(passes, whole[table])) for table in _COLUMNS}}
 
 
 def listings(whole: Mapping[str, Any]) -> list[Listing]:
     """Return the tables of the document that have rows."""
-    return [Listing(columns=one, rows=whole[key]) for key, one in _COLUMNS.items() if whole[key]]
+    return [
+        Listing(columns=column, rows=whole[key]) for key, column in _COLUMNS.items() if whole[key]
+    ]
 
 
 def node_row(node: Node, statuses: Statuses, settings: EntrySettings) -> Row:
@@ -133,11 +137,13 @@ def floating_row(view: View, entry: HttpEntry) -> Row:
     settings, move = entry.settings, entry.move
     nodes = nodes_for(view, settings)
     if settings.address_command:
-        holders = [one.name for one in nodes if move and one.id == move.holder]
+        holders = [node.name for node in nodes if move and node.id == move.holder]
     else:
-        reports = ((one.name, one.description.floating) for one in nodes if carries_traffic(one))
+        reports = (
+            (node.name, node.description.floating) for node in nodes if carries_traffic(node)
+        )
         holders = [name for name, facts in reports if facts and facts.held == settings.address]
-    said = [f"{one.name}: {why}" for one in nodes if (why := obstacle_of(one))]
+    said = [f"{node.name}: {why}" for node in nodes if (why := obstacle_of(node))]
     if is_held(view):
         holders, said = [], [f"this restored cluster is on hold; {RESUME}"]
     elif move is not None and move.error:
@@ -150,15 +156,15 @@ def floating_row(view: View, entry: HttpEntry) -> Row:
         "address": settings.address or None,
         "moved_by": settings.address_command or "keepalived",
         "holders": holders,
-        "spares": [one.name for one in nodes if can_hold(one) and one.name not in holders],
+        "spares": [node.name for node in nodes if can_hold(node) and node.name not in holders],
         "message": "; ".join(said),
     }
 
 
 def domain_row(domain: DomainRecords, error: str = "") -> Row:
     """Return the records of a domain, and the changes that have not been made."""
-    said = [f"add {one}" for one in domain.wanted if one not in domain.addresses]
-    said += (f"remove {one}" for one in domain.addresses if one not in domain.wanted)
+    said = [f"add {address}" for address in domain.wanted if address not in domain.addresses]
+    said += (f"remove {address}" for address in domain.addresses if address not in domain.wanted)
     return {
         "domain": domain.name,
         "record": domain.record or None,
@@ -186,7 +192,9 @@ def route_row(view: View, part: Routed, router: Router) -> Row:
 
 def _plain(settings: EntrySettings) -> dict[str, object]:
     values = asdict(settings, recurse=False).items()
-    plain = {key: list(map(str, one)) if isinstance(one, tuple) else one for key, one in values}
+    plain = {
+        key: list(map(str, value)) if isinstance(value, tuple) else value for key, value in values
+    }
     dns = settings.dns
     return {**plain, "dns": {**asdict(dns), "zones": list(dns.zones)} if dns else None}
 

@@ -205,8 +205,8 @@ async def _asked(client: Client, view: View) -> list[Event]:
 
 def _non_users(view: View) -> set[str]:
     """Return the authors of commands that are not clients: nodes, also removed ones, and Raft."""
-    clients = {one.name for one in view.members.values() if one.role is MemberRole.CLIENT}
-    nodes = {one.name for one in view.members.values()} - clients
+    clients = {member.name for member in view.members.values() if member.role is MemberRole.CLIENT}
+    nodes = {member.name for member in view.members.values()} - clients
     return {*nodes, *view.node_ids, "raft", "?"}
 
 

@@ -132,7 +132,9 @@ def ls(
         is_piped = options.format in (Format.TABLE, Format.WIDE) and not terminal_width(options)
         if is_piped and not (view.git_sources or watch):
             say(rows.NO_SOURCE)
-        return rows.stacks(view, (one for _, one in sorted(view.git_sources.items())), now_ms())
+        return rows.stacks(
+            view, (source for _, source in sorted(view.git_sources.items())), now_ms()
+        )
 
     options = options_of(ctx, output, stale=stale)
     tables = (*sources.TABLES, Table.SERVICES, Table.TASKS, Table.REVISIONS, Table.ROLLOUTS)
@@ -183,9 +185,9 @@ def keys(
 
     row = ask(options, read)
     lines = (
-        f"{key.replace('_', ' ').removesuffix('s') + ':':16}{cell(one)}"
+        f"{key.replace('_', ' ').removesuffix('s') + ':':16}{cell(item)}"
         for key, value in row.items()
-        for one in filter(None, value if isinstance(value, list) else [value])
+        for item in filter(None, value if isinstance(value, list) else [value])
     )
     show_result(options, row, "\n".join(lines) if source else cell(row["age_recipient"]))
 

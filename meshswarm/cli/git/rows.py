@@ -40,9 +40,9 @@ def stacks(view: View, sources: Iterable[GitSource], now_ms: int) -> Listing:
         remarks = words.source_remarks(view, source, now_ms) if is_first else []
         remarks += words.stack_remarks(view, stack, now_ms, names_commit=False)
         more = f"meshswarm git inspect {source.name}"
-        lines = [line for one in remarks for line in one.lines(more)]
+        lines = [line for remark in remarks for line in remark.lines(more)]
         services = view.services_of(stack.name) if stack.outcome is SyncOutcome.SUCCEEDED else ()
-        if down := [one.spec.name for one in services if is_down(view, one)]:
+        if down := [service.spec.name for service in services if is_down(view, service)]:
             lines.append(f"no task of {listed(down, most=3)} runs: meshswarm why {down[0]}")
         is_recent = (
             stack.outcome is not SyncOutcome.SUCCEEDED or now_ms < stack.since_ms + WARNED_MS
@@ -63,7 +63,11 @@ def stacks(view: View, sources: Iterable[GitSource], now_ms: int) -> Listing:
             Column("SUBJECT", "subject", is_wide=True),
             Column("MESSAGE", message, is_note=True, has_lines=True),
         ),
-        rows=[stack_row(view, one, folder) for one in sources for folder in folders_of(view, one)],
+        rows=[
+            stack_row(view, git_source, folder)
+            for git_source in sources
+            for folder in folders_of(view, git_source)
+        ],
         if_empty=NO_SOURCE,
     )
 
@@ -90,8 +94,8 @@ def stack_row(view: View, source: GitSource, folder: Folder) -> Row:
         "revision": stack.revision or None,
         "running_commit": stack.applied.id or None,
         "drift": [
-            {"part": part, "what": one.what, "by": one.by, "at": instant(one.at_ms)}
-            for part, one in sorted(stack.drift.items())
+            {"part": part, "what": drift.what, "by": drift.by, "at": instant(drift.at_ms)}
+            for part, drift in sorted(stack.drift.items())
         ],
         "held_by": stack.held_by or None,
     }

@@ -46,7 +46,9 @@ def opened(destinations: Sequence[str], config: Path | None) -> Iterator[list[Ho
     """Yield these hosts with their facts. Their connections last as long as the block."""
     passwords = Passwords(ask_password, say_notice)
     with ExitStack() as stack:
-        shells = [stack.enter_context(over_ssh(one, config)) for one in destinations]
+        shells = [
+            stack.enter_context(over_ssh(destination, config)) for destination in destinations
+        ]
         hosts = []
         for shell in shells:
             say(f"{shell.name}: look at the host")

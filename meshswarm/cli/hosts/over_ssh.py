@@ -109,8 +109,8 @@ def form_cluster(
         if member.begins:
             joining.end_beginning(entry)
     rows = tuple(
-        ManagerRow(name=one.name, address=one.address, public_key=one.public_key)
-        for one in asking(lambda client: client.managers())
+        ManagerRow(name=manager.name, address=manager.address, public_key=manager.public_key)
+        for manager in asking(lambda client: client.managers())
     )
     named.add(name, evolve(context, managers=rows))
     choose(name)
@@ -182,7 +182,7 @@ def reboot_cluster(
     """Reboot these hosts, or else all known hosts, of the cluster that commands use."""
     cluster_id, asking = cluster_used(options).id, partial(ask, options)
     health, remembered = asking(reboot.whole_health), known.load(cluster_id)
-    if down := [one.name for one in health.view.sorted_nodes() if one.state is NodeState.DOWN]:
+    if down := [node.name for node in health.view.sorted_nodes() if node.state is NodeState.DOWN]:
         hint = f"start it, or remove it: meshswarm node rm {down[0]}"
         raise Conflict(f"no host is rebooted while {down[0]} is down", hint=hint)
     if not destinations:
@@ -194,7 +194,10 @@ def reboot_cluster(
     with opened(destinations, chosen.ssh_config or remembered.config) as hosts:
         plan = reboot.plan_reboot(hosts, health, if_needed=if_needed)
         due = [
-            one for name, steps in plan.steps.items() for one in hosts if steps and one.name == name
+            host
+            for name, steps in plan.steps.items()
+            for host in hosts
+            if steps and host.name == name
         ]
         if agree(plan, yes=chosen.yes, dry_run=chosen.dry_run) and due:
             _remember(cluster_id, hosts, chosen, is_manager=False)
@@ -214,7 +217,7 @@ def _known_hosts(cluster_id: str, health: ClusterHealth, command: str) -> list[s
 def _health(cluster_id: str, hosts: Sequence[Host], chosen: Choices, asking: Ask) -> ClusterHealth:
     """Return the cluster's health. If only a tunnel through these hosts gets it, keep using one."""
     before = known.load(cluster_id)
-    own = [one for one in hosts if one.facts.node and one.facts.node.cluster_id == cluster_id]
+    own = [host for host in hosts if host.facts.node and host.facts.node.cluster_id == cluster_id]
     try:
         return asking(reboot.whole_health)
     except Unavailable:

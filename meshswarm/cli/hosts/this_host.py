@@ -125,7 +125,7 @@ def _view(options: Options, settings: Settings) -> View | None:
     try:
         return ask(
             evolve(options, context=context),
-            lambda one: one.read(Table.NODES, Table.SERVICES, Table.JOBS),
+            lambda client: client.read(Table.NODES, Table.SERVICES, Table.JOBS),
         )
     except Unavailable:
         return None

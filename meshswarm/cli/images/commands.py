@@ -72,7 +72,7 @@ def push(
     async def work(client: Client) -> None:
         view = await client.read(Table.NODES, Table.MEMBERS, Table.IMAGES)
         scope = scope_of(client, view, stack or "")
-        wanted = [view.find_node(one, to_act=True).id for one in nodes or ()]
+        wanted = [view.find_node(node, to_act=True).id for node in nodes or ()]
         send = partial(push_image, client)
         if source is not None:
             send = partial(push_from_node, client, view.find_node(source, to_act=True).id)
@@ -156,7 +156,10 @@ def images(view: View, now_ms: int, holders: Holders | None = None) -> Listing:
     pinned = pinned_digests(view)
     rows = [
         image_row(view, image, name, is_pinned=image.digest in pinned, holders=holders)
-        for image in sorted(view.images.values(), key=lambda one: (-one.pushed_at_ms, one.digest))
+        for image in sorted(
+            view.images.values(),
+            key=lambda each_image: (-each_image.pushed_at_ms, each_image.digest),
+        )
         for name in _shown(image)
     ]
     return Listing(
@@ -182,7 +185,7 @@ def _shown(image: Image) -> list[ImageName]:
     if (files := image.manifest.files) is not None:
         name = ImageName(name=str(files), stack=files.stack, is_current=False)
         return [] if image.is_discarded else [name]
-    current = [one for one in image.names if one.is_current]
+    current = [name for name in image.names if name.is_current]
     return current or list(image.names[-1:]) or [ImageName(name="", is_current=False)]
 
 
@@ -208,7 +211,7 @@ def image_row(
         "layers": len(image.manifest.layers),
         "pushed_at_ms": image.pushed_at_ms,
         "used_by": users_of(view, image.digest) if is_pinned else [],
-        "nodes": [view.nodes[one].name for one in image.nodes if one in view.nodes],
+        "nodes": [view.nodes[node_id].name for node_id in image.nodes if node_id in view.nodes],
         "held_by": held_by,
     }
 
@@ -216,5 +219,5 @@ def image_row(
 def overruled(view: View, name: str, digest: str) -> list[str]:
     """Return the stacks whose own image under a name gives way to a push of `digest` for all."""
     others = (image for image in view.images.values() if image.digest != digest)
-    names = (one for image in others for one in image.names if one.stack)
-    return sorted(one.stack for one in names if one == naming_of(view, name, one.stack))
+    names = (other for image in others for other in image.names if other.stack)
+    return sorted(image.stack for image in names if image == naming_of(view, name, image.stack))

@@ -65,9 +65,9 @@ def logs(
     async def run(client: Client) -> None:
         client.dial(Lane.BULK)
         view = await client.read(*TABLES, Table.STACKS, Table.JOBS, Table.RUNS)
-        meant = [await _meant(client, view, one) for one in targets or ()]
+        meant = [await _meant(client, view, target) for target in targets or ()]
         names = [name for target in meant for name in services_of(view, target)]
-        stacks = [one for one in meant if one in view.stacks and one not in view.service_ids]
+        stacks = [name for name in meant if name in view.stacks and name not in view.service_ids]
         if folder is not None:
             stack = await _stack_of(client, view, folder)
             stacks = [stack] if stack in view.stacks else []

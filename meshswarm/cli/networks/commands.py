@@ -51,7 +51,7 @@ def networks(view: View) -> Listing:
 def network_row(view: View, overlay: Overlay, name: str, users: Users) -> Row:
     """Return the row of a network."""
     row = view.networks.get(name)
-    written = (one.get("subnet") for _, use in users for one in use.ipam.get("config", ()))
+    written = (given.get("subnet") for _, use in users for given in use.ipam.get("config", ()))
     transport = Transport.ENCRYPTED if row and row.encrypted else overlay.transport
     return {
         "name": name,

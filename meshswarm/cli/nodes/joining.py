@@ -123,7 +123,7 @@ def join(
         raise
     role = "witness" if witness else answer.roster.role.value
     say(f"{place.name} is a {role} of the cluster {answer.cluster_name} now.")
-    if witness and sum(one.public_key != pair.public for one in answer.roster.managers) < 2:
+    if witness and sum(manager.public_key != pair.public for manager in answer.roster.managers) < 2:
         say("It helps only once two servers are managers: `meshswarm node promote NAME`")
     start_here(place.config, no_start=no_start)
 
@@ -149,9 +149,9 @@ def write_member(place: Place, public_key: bytes, address: str, answer: JoinAnsw
     roster = answer.roster
     own = PeerRow(name=place.name, public_key=public_key, address=address, role=roster.role)
     managers = [
-        PeerRow(name=one.name, public_key=one.public_key, address=one.address)
-        for one in roster.managers
-        if one.public_key != public_key
+        PeerRow(name=manager.name, public_key=manager.public_key, address=manager.address)
+        for manager in roster.managers
+        if manager.public_key != public_key
     ]
     cluster = ClusterSection(id=answer.cluster_id, name=answer.cluster_name)
     write_node(place.node(address), cluster, [own, *managers])

@@ -47,7 +47,7 @@ def rebalance(
             say("the cluster is balanced: nothing would move")
         elif not plan:
             await move_tasks(
-                client, [one.task_id for one in shifts], None if detach else timeout, tell
+                client, [shift.task_id for shift in shifts], None if detach else timeout, tell
             )
 
     act(options, work)

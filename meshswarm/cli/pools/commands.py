@@ -209,7 +209,7 @@ def pool_row(view: View, pool: NodePool, now_ms: int) -> Row:
     verdict, spec, state = decide_pool(view, pool, now_ms), pool.spec, pool.state
     problems = [
         state.error and f"attempt {state.failures} failed: {state.error}",
-        *(f"{one.name}: {one.error}" for one in state.nodes if one.error),
+        *(f"{node.name}: {node.error}" for node in state.nodes if node.error),
         state.list_error,
         tell_unknown(state.unknown) if state.unknown else "",
     ]
@@ -227,28 +227,28 @@ def pool_row(view: View, pool: NodePool, now_ms: int) -> Row:
         "platform": f"{spec.offer.os}/{spec.offer.arch}",
         "runtimes": [kind.value for kind in spec.offer.runtimes],
         "labels": dict(spec.offer.labels),
-        "devices": {one.kind: one.total for one in spec.offer.devices},
+        "devices": {offer.kind: offer.total for offer in spec.offer.devices},
         "idle_s": spec.idle_ms / 1_000,
         "join_timeout_s": spec.join_ms / 1_000,
         "remove_down_s": None if spec.remove_down_ms is None else spec.remove_down_ms / 1_000,
-        "running": sum(one.phase is PoolPhase.RUNNING for one in state.nodes),
+        "running": sum(node.phase is PoolPhase.RUNNING for node in state.nodes),
         "down": down,
-        "coming": sum(one.phase.is_coming for one in state.nodes),
+        "coming": sum(node.phase.is_coming for node in state.nodes),
         "waiting_tasks": verdict.demand.tasks,
         "needed_nodes": verdict.demand.nodes,
         "why": verdict.why or None,
         "problems": [text for text in problems if text],
-        "nodes": [node_row(one, notes.get(one.name, ""), now_ms) for one in state.nodes],
+        "nodes": [node_row(node, notes.get(node.name, ""), now_ms) for node in state.nodes],
     }
 
 
-def node_row(one: PoolNode, note: str, now_ms: int) -> Row:
+def node_row(node: PoolNode, note: str, now_ms: int) -> Row:
     """Return the row of a pool's node."""
     return {
-        "name": one.name,
-        "phase": one.phase.value,
-        "since": instant(one.since_ms),
-        "age": age(one.since_ms, now_ms),
+        "name": node.name,
+        "phase": node.phase.value,
+        "since": instant(node.since_ms),
+        "age": age(node.since_ms, now_ms),
         "why": note or None,
     }
 

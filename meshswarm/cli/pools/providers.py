@@ -93,7 +93,9 @@ def request_in(data: bytes, verb: str) -> Request:
     token, runtimes = fields.get("token", ""), fields.get("runtimes", [])
     if verb == "add" and not (token and isinstance(token, str) and token.isprintable()):
         raise Invalid("the request has no `token`")
-    if not isinstance(runtimes, list) or any(one not in ("docker", "process") for one in runtimes):
+    if not isinstance(runtimes, list) or any(
+        runtime not in ("docker", "process") for runtime in runtimes
+    ):
         raise Invalid("the request's `runtimes` must be a list of `docker` and `process`")
     return Request(
         cluster=fields["cluster"],

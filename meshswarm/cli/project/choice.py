@@ -81,7 +81,7 @@ def services_in(
     """Return the full names of these services, or of all that the project has besides jobs."""
     if not names:
         services = view.services_of(stack_of(view, folder_of(project)))
-        return [one.spec.name for one in services if not one.spec.mode.is_job]
+        return [service.spec.name for service in services if not service.spec.mode.is_job]
     folder = cache(lambda: find_folder() if project is None else folder_of(project))
     names = [full_name(view, name, folder) for name in names]
     return [view.find_service(name, to_act=to_act).spec.name for name in names]

@@ -58,7 +58,7 @@ def down(
         options, lambda client: client.read(*TABLES, Table.STACKS, Table.OWNERS, *git.TABLES)
     )
     refuse_removal(view, folder.stack)
-    stack, names = folder.stack, [one.spec.name for one in view.services_of(folder.stack)]
+    stack, names = folder.stack, [service.spec.name for service in view.services_of(folder.stack)]
     finding = partial(volumes_to_delete, view=view, stack=stack, tell=say_notice)
     doomed = ask(options, finding) if volumes else []
     if services:
@@ -100,7 +100,7 @@ def down(
 
 def _meant(view: View, stack: str, name: str) -> str:
     """Return the full name of a service that the stack or this folder's file has."""
-    deployed = {one.spec.name for one in view.services_of(stack)}
+    deployed = {service.spec.name for service in view.services_of(stack)}
     if found := deployed & {name, f"{stack}_{name}"}:
         return max(found, key=len)
     (full,) = selected(load_with(find_project(name=stack), [name]).spec, [name], with_needed=False)

@@ -125,8 +125,8 @@ def restart(
 
 
 def _has_sent_files(spec: ServiceSpec) -> bool:
-    has_configs = any(one.form is not FileForm.SEED for one in spec.task.files)
-    has_copies = any(one.kind is MountKind.PROJECT for one in spec.task.mounts)
+    has_configs = any(use.form is not FileForm.SEED for use in spec.task.files)
+    has_copies = any(mount.kind is MountKind.PROJECT for mount in spec.task.mounts)
     return bool(spec.stack) and (has_configs or has_copies)
 
 
@@ -201,7 +201,9 @@ def port(
     view = _read(options)
     (name,) = services_in(view, [service], project)
     note_guess(service, found := view.find_service(name))
-    ports = [one for one in found.spec.task.ports if inside in (None, one.inside, str(one.target))]
+    ports = [
+        port for port in found.spec.task.ports if inside in (None, port.inside, str(port.target))
+    ]
     if not ports:
         raise NotFound(
             f"{name} publishes no port {inside or ''}".rstrip(),
@@ -214,7 +216,7 @@ def port(
     if options.format in (Format.JSON, Format.YAML):
         show_document(options, plain(addresses))
     else:
-        print("\n".join(dict.fromkeys(one.address for one in addresses)))
+        print("\n".join(dict.fromkeys(address.address for address in addresses)))
 
 
 def _read(options: Options) -> View:
@@ -225,4 +227,4 @@ def _lasting(view: View, services: Sequence[str] | None, project: str | None) ->
     """Return the named services, or all but completed ones, so that no migration runs again."""
     over = [] if services else completed(view, folder_of(project).stack)
     named = services_in(view, services, project, to_act=True)
-    return [one for one in dict.fromkeys(named) if one not in over]
+    return [name for name in dict.fromkeys(named) if name not in over]

@@ -150,7 +150,7 @@ def up(
         rebuild=rebuild,
         build_on=build_on,
         resolve=Resolve(pull.replace("missing", "changed")) if pull else resolve,
-        recreated={one.name for one in named if recreate},
+        recreated={spec.name for spec in named if recreate},
         with_logins=with_logins,
         message=message,
         rollback_on_failure=rollback_on_failure,
@@ -187,7 +187,7 @@ def _deploy(
 
 
 def _follow(options: Options, stack: StackSpec, no_prefix: bool) -> None:
-    names = [one.name for one in stack.services]
+    names = [service.name for service in stack.services]
     if names and options.format in (Format.TABLE, Format.WIDE):
         say("following the logs; after Ctrl-C the services keep running")
         request = LogRequest(
@@ -231,7 +231,7 @@ def build(
     options, project = options_of(ctx, output), find_project(None, files, name, profiles, env_files)
     loaded, only = _load(options, project, services or ())
     given = {name: os.environ[name] for name in arguments or () if name in os.environ}
-    given |= dict(one.split("=", 1) for one in arguments or () if "=" in one)
+    given |= dict(argument.split("=", 1) for argument in arguments or () if "=" in argument)
 
     def changed(recipe: Recipe) -> Recipe:
         recipe = evolve(recipe, no_cache=recipe.no_cache or no_cache, pull=recipe.pull or pull)

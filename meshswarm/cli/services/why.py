@@ -143,7 +143,9 @@ async def _of_stack(
     client: Client, view: View, stack: str, form: Format, problems: Sequence[Problem]
 ) -> tuple[dict[str, object], list[str]]:
     """Return the explanations of all services of a stack."""
-    names = [one.spec.name for one in view.services_of(stack) if not one.spec.mode.is_job]
+    names = [
+        service.spec.name for service in view.services_of(stack) if not service.spec.mode.is_job
+    ]
     names += _open_migrations(view, stack)
     found = [await _explained(client, view, name, form, problems) for name in names]
     gap = [] if form is Format.NAME else [""]
@@ -196,17 +198,22 @@ async def _explained(
 
 def _headlines(name: str, problems: Sequence[Problem]) -> Iterator[str]:
     """Yield the sentence and the remedy of each trouble whose details the report has."""
-    for one in problems:
-        if one.code in IN_SUMMARY and one.is_trouble and name in one.services and not one.cause:
-            is_circle = one.command in ("", f"meshswarm why {name}")
-            yield one.headline + ("" if is_circle else f"; try: `{one.command}`")
+    for problem in problems:
+        if (
+            problem.code in IN_SUMMARY
+            and problem.is_trouble
+            and name in problem.services
+            and not problem.cause
+        ):
+            is_circle = problem.command in ("", f"meshswarm why {name}")
+            yield problem.headline + ("" if is_circle else f"; try: `{problem.command}`")
 
 
 def problems_document(view: View, name: str, problems: Sequence[Problem]) -> dict[str, object]:
     """Return the problems of a service or job, and their causes."""
-    own = [one for one in problems if name in one.services]
+    own = [problem for problem in problems if name in problem.services]
     found = concerning(view, service, problems) if (service := view.service_named(name)) else own
-    return {"problems": [problem_row(one) for one in found]}
+    return {"problems": [problem_row(problem) for problem in found]}
 
 
 def traffic_document(view: View, service: Service) -> dict[str, Any]:

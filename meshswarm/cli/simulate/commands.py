@@ -195,15 +195,15 @@ async def _sees_pools(client: Client) -> bool:
 
 def _show(options: Options, view: View, question: Question) -> None:
     found = forecast(view, question, now_ms())
-    lacks_capacity = any(down.refusals for one in found.services for down in one.down)
+    lacks_capacity = any(down.refusals for service in found.services for down in service.down)
     if lacks_capacity and not view.node_pools and not ask(options, _sees_pools):
         _say(options, ["warning: only admins see pools, so this forecast adds no nodes"])
     match options.format:
         case Format.JSON | Format.YAML:
             show_document(options, simulate_output.document(view, question, found))
         case Format.NAME:
-            for one in found.services:
-                for down in one.down:
+            for service_forecast in found.services:
+                for down in service_forecast.down:
                     print(down.slot)
         case _:
             width = terminal_width(options) or WHOLE
@@ -283,11 +283,13 @@ def check_services(changes: tuple[LoadChange, ...], view: View) -> None:
     settings = {s.spec.name: s.spec.autoscale for s in view.services.values() if s.spec.autoscale}
     hint = "meshswarm service autoscale SERVICE --max 10 --cpu 70%"
     for change in changes:
-        chosen = [one for name, one in settings.items() if change.service in (None, name)]
+        chosen = [
+            autoscale for name, autoscale in settings.items() if change.service in (None, name)
+        ]
         if not chosen:
             which = f"named {change.service}" if change.service else "for the load to act on"
             raise Invalid(f"there is no autoscaled service {which}", hint=hint)
-        if change.metric and not any(one.target(change.metric) for one in chosen):
+        if change.metric and not any(autoscale.target(change.metric) for autoscale in chosen):
             who = f"{change.service} has no" if change.service else "no service has a"
             raise Invalid(f"{who} target for {change.metric.value}", hint=hint)
 
@@ -297,11 +299,11 @@ def assumptions(load: Load, view: View) -> Iterator[str]:
     yield "assumed: replicas share the load evenly, and all measures but memory grow with it"
     for service in view.sorted_services():
         name, setting = service.spec.name, service.spec.autoscale
-        changes = [one for one in load.changes if one.service in (None, name)]
+        changes = [change for change in load.changes if change.service in (None, name)]
         for target in setting.targets if setting and changes else ():
-            amounts = [load.amount(service, target.metric, one.at_ms) for one in changes]
+            amounts = [load.amount(service, target.metric, change.at_ms) for change in changes]
             metric = target.metric.value
             if all(amount is None for amount in amounts):
                 yield f"warning: {metric} of {name} is not measured, so the load does not change it"
-            elif not any(amounts) and any(one.value for one in changes):
+            elif not any(amounts) and any(change.value for change in changes):
                 yield f"warning: {metric} of {name} is 0 now, and so is any multiple of it"

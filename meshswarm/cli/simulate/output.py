@@ -98,7 +98,7 @@ def timeline(found: Forecast, width: int = WHOLE) -> Iterator[str]:
     for _, alike in groupby(sorted(found.timeline, key=_moment), key=_likeness):
         group = list(alike)
         if len(group) <= MAX_ALIKE:
-            rows += [(lasting(one.at_ms), _who(one), _what(one)) for one in group]
+            rows += [(lasting(event.at_ms), _who(event), _what(event)) for event in group]
         else:
             rows.append((lasting(group[0].at_ms), group[0].service or "", _together(group)))
     times = max((len(row[0]) for row in rows), default=0)
@@ -171,9 +171,9 @@ def _together(group: Sequence[TimelineEvent]) -> str:
     }[first.kind]
     said = f": {first.message}" if first.message else ""
     by_node: dict[str, int] = {}
-    for one in group:
-        if one.node is not None:
-            by_node[one.node] = by_node.get(one.node, 0) + 1
+    for event in group:
+        if event.node is not None:
+            by_node[event.node] = by_node.get(event.node, 0) + 1
     where = ", ".join(f"{number} on {node}" for node, number in sorted(by_node.items())[:MAX_NAMED])
     more = len(by_node) - MAX_NAMED
     if more > 0:
@@ -186,7 +186,7 @@ def _together(group: Sequence[TimelineEvent]) -> str:
 
 def services(found: Forecast) -> Listing:
     """List how each service ends up. Unaffected services come last."""
-    ordered = sorted(found.services, key=lambda one: (_is_calm(one), one.name))
+    ordered = sorted(found.services, key=lambda forecast: (_is_calm(forecast), forecast.name))
     return Listing(
         columns=(
             Column("SERVICE", "name"),
@@ -198,16 +198,16 @@ def services(found: Forecast) -> Listing:
         ),
         rows=[
             {
-                "name": one.name,
-                "serving_before": one.serving_before,
-                "wanted_before": one.wanted_before,
-                "serving": one.serving,
-                "wanted": one.wanted,
-                "outage": _how_long(one.longest_outage_ms, goes_on=one.is_out),
-                "short": _how_long(one.longest_too_few_ms, goes_on=one.is_too_few),
-                "moves": _moves(one.moved),
+                "name": forecast.name,
+                "serving_before": forecast.serving_before,
+                "wanted_before": forecast.wanted_before,
+                "serving": forecast.serving,
+                "wanted": forecast.wanted,
+                "outage": _how_long(forecast.longest_outage_ms, goes_on=forecast.is_out),
+                "short": _how_long(forecast.longest_too_few_ms, goes_on=forecast.is_too_few),
+                "moves": _moves(forecast.moved),
             }
-            for one in ordered
+            for forecast in ordered
         ],
     )
 
@@ -224,12 +224,12 @@ def pools(found: Forecast) -> Listing:
             Column("MAX", "max"),
             Column("NOTE", "why", is_note=True),
         ),
-        rows=[_mapping(one) for one in found.pools],
+        rows=[_mapping(forecast) for forecast in found.pools],
     )
 
 
-def _is_calm(one: ServiceForecast) -> bool:
-    return not (one.longest_too_few_ms or one.moved or one.down)
+def _is_calm(forecast: ServiceForecast) -> bool:
+    return not (forecast.longest_too_few_ms or forecast.moved or forecast.down)
 
 
 def _how_long(ms: int, *, goes_on: bool) -> str:
@@ -238,38 +238,45 @@ def _how_long(ms: int, *, goes_on: bool) -> str:
 
 def _moves(moved: Sequence[Move]) -> str:
     """Describe the first moves, such as `2 from n2 to n3` for slot 2, and count the others."""
-    phrases = [_move(one) for one in moved[:MAX_NAMED]]
+    phrases = [_move(move) for move in moved[:MAX_NAMED]]
     more = len(moved) - len(phrases)
     return "; ".join([*phrases, *([f"{more} more"] if more > 0 else [])])
 
 
-def _move(one: Move) -> str:
-    slot = one.slot.rpartition(".")[2]
-    if slot in (one.from_node, one.to_node):  # of a global service
-        return f"{slot} is gone" if one.to_node is None else f"{slot} is new"
-    if one.to_node is None:
-        return f"{slot} left {one.from_node}"
-    if one.from_node is None:
-        return f"{slot} to {one.to_node}"
-    return f"{slot} from {one.from_node} to {one.to_node}"
+def _move(move: Move) -> str:
+    slot = move.slot.rpartition(".")[2]
+    if slot in (move.from_node, move.to_node):  # of a global service
+        return f"{slot} is gone" if move.to_node is None else f"{slot} is new"
+    if move.to_node is None:
+        return f"{slot} left {move.from_node}"
+    if move.from_node is None:
+        return f"{slot} to {move.to_node}"
+    return f"{slot} from {move.from_node} to {move.to_node}"
 
 
 def what_stays_down(found: Forecast) -> Iterator[str]:
     """Yield why services have too few tasks, their unfinished rollouts, and the slots that stay
     down. Many slots with the same reasons are told once."""
-    short = [one for one in found.services if one.too_few_reason and one.longest_too_few_ms]
+    short = [
+        service_forecast
+        for service_forecast in found.services
+        if service_forecast.too_few_reason and service_forecast.longest_too_few_ms
+    ]
     if short:
         yield ""
-    for one in short:
-        yield f"{one.name} {'has' if one.is_too_few else 'had'} too few: {one.too_few_reason}"
-    for one in found.services:
-        for sentence in (*one.standby, *one.summary):
-            yield f"{one.name}: {sentence}"
-        for _, alike in groupby(one.down, key=lambda down: evolve(down, slot="")):
+    for forecast in short:
+        yield (
+            f"{forecast.name} {'has' if forecast.is_too_few else 'had'} too few: "
+            f"{forecast.too_few_reason}"
+        )
+    for forecast in found.services:
+        for sentence in (*forecast.standby, *forecast.summary):
+            yield f"{forecast.name}: {sentence}"
+        for _, alike in groupby(forecast.down, key=lambda down: evolve(down, slot="")):
             first, *others = alike
             if len(others) >= MAX_ALIKE:
                 yield from _down(first)
-                yield f"the same holds for {len(others)} more tasks of {one.name}"
+                yield f"the same holds for {len(others)} more tasks of {forecast.name}"
             else:
                 yield from (line for down in (first, *others) for line in _down(down))
 

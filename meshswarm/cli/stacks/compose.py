@@ -119,7 +119,7 @@ def config(
     lists = {"services": services, "volumes": volumes, "images": images, "profiles": all_profiles}
     if quiet or any(lists.values()):
         for key in (key for key, is_asked in lists.items() if is_asked and not quiet):
-            sys.stdout.writelines(f"{one}\n" for one in _names_in(resolved_project, key))
+            sys.stdout.writelines(f"{other}\n" for other in _names_in(resolved_project, key))
         return
     if options.format is Format.JSON:
         resolved_project = for_json(resolved_project)
@@ -131,9 +131,13 @@ def config(
 def _names_in(project: Mapping[str, Any], kind: str) -> list[str]:
     services = project.get("services", {})
     if kind == "images":
-        return [one.get("image", f"{project['name']}-{key}") for key, one in services.items()]
+        return [
+            service.get("image", f"{project['name']}-{key}") for key, service in services.items()
+        ]
     if kind == "profiles":
-        return sorted({name for one in services.values() for name in one.get("profiles", ())})
+        return sorted(
+            {name for service in services.values() for name in service.get("profiles", ())}
+        )
     return list(project.get(kind, ()))
 
 

@@ -155,7 +155,9 @@ def show_changes(options: Options, loaded: Loaded, choices: Choices) -> None:
         say(f"warning: the file is not compared with a cluster: {error.message}")
         services = loaded.spec.services
         warn_of_volumes(View(), services, options.on_notice)
-        plan = Planned(changes={one.name: count(one.replicas, "replica") for one in services})
+        plan = Planned(
+            changes={service.name: count(service.replicas, "replica") for service in services}
+        )
     if plan.refused is not None:
         raise plan.refused
     for line in plan.changes if options.format is Format.NAME else plan.lines():

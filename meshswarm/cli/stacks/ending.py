@@ -81,13 +81,13 @@ def say_addresses(service: str, addresses: Sequence[Address]) -> None:
 
 
 def _in_words(addresses: Sequence[Address]) -> str:
-    routes = [one.address for one in addresses if one.node is None]
+    routes = [address.address for address in addresses if address.node is None]
     on_nodes = [
-        one.address
-        + (f"/{one.protocol}" if one.protocol in ("udp", "sctp") else "")
-        + (f" on {one.node}" if one.address.startswith(("127.", "[::1]")) else "")
-        for one in addresses
-        if one.node is not None
+        address.address
+        + (f"/{address.protocol}" if address.protocol in ("udp", "sctp") else "")
+        + (f" on {address.node}" if address.address.startswith(("127.", "[::1]")) else "")
+        for address in addresses
+        if address.node is not None
     ]
     more = len(on_nodes) - NODES_MAX
     return ", ".join(routes + on_nodes[:NODES_MAX]) + (f" and {more} more" if more > 0 else "")

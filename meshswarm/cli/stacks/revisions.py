@@ -50,7 +50,7 @@ def revision_row(revision: StackRevision) -> Row:
 
 def _notes(rows: list[Row], row: Row) -> str:
     """Return what a revision restores, back to the deploy that made it, and its texts."""
-    restored = {one["revision"]: one["restores"] for one in rows}
+    restored = {other["revision"]: other["restores"] for other in rows}
     origin = row["restores"]
     while restored.get(origin):
         origin = restored[origin]
@@ -103,7 +103,7 @@ def _listing(view: View, stack: str) -> Listing:
     if not has_history(view, stack):
         hint = f"meshswarm why {stack}" if stack in view.git_stacks else "meshswarm stack ls"
         raise NotFound(f"there is no stack {stack!r}", hint=hint)
-    rows = [revision_row(one) for one in revisions_of(view, stack)]
+    rows = [revision_row(revision) for revision in revisions_of(view, stack)]
     empty = f"stack {stack} has no revisions; its next `meshswarm up` makes one"
     present = number_of(view, stack)
     if present and not rows:
@@ -158,12 +158,12 @@ def diff(
         say(f"revisions {first.number} and {second.number} do not differ")
     elif new is None:
         say(f"from stack revision {first.number} to the latest, {second.number}:")
-    for one in found:
+    for difference in found:
         if options.format is Format.NAME:
-            print(plain_line(one.name))
+            print(plain_line(difference.name))
             continue
-        print(plain_line(f"{one.kind} {one.name} {one.verb}"))
-        for change in one.changes:
+        print(plain_line(f"{difference.kind} {difference.name} {difference.verb}"))
+        for change in difference.changes:
             print(f"  {plain_line(str(change))}")
             if change.is_long:
                 print(f"    - {plain_line(change.old or '')}\n    + {plain_line(change.new or '')}")

@@ -75,11 +75,11 @@ def swarm(
 
 def files_of(swarm: SwarmObjects) -> dict[str, str]:
     """Return the text of each file by its name."""
-    networks = {one["Id"]: one for one in swarm.networks}
+    networks = {network["Id"]: network for network in swarm.networks}
     stacks: dict[str, StackFile] = {}
     notes: dict[str, list[str]] = {}
     general = list(of_cluster(swarm))
-    for service in sorted(swarm.services, key=lambda one: one["Spec"]["Name"]):
+    for service in sorted(swarm.services, key=lambda service: service["Spec"]["Name"]):
         old, stack = service["Spec"]["Name"], stack_of(service)
         if not service["Spec"]["TaskTemplate"].get("ContainerSpec"):
             general.append(f"{old} was left out: it runs no containers.")
@@ -112,9 +112,11 @@ def _faults(name: str, text: str) -> Iterator[str]:
             read=lambda path: None,
         )
     except Invalid as error:
-        yield from (f"A deploy refuses this: {one}" for one in error.details or [error.message])
+        yield from (
+            f"A deploy refuses this: {detail}" for detail in error.details or [error.message]
+        )
     else:
-        yield from (f"A deploy warns: {one}" for one in loaded.warnings)
+        yield from (f"A deploy warns: {warning}" for warning in loaded.warnings)
 
 
 def _section(title: str, items: Iterable[str]) -> str:
@@ -129,14 +131,14 @@ def of_cluster(swarm: SwarmObjects) -> Iterator[str]:
         options = " ".join(f"--label-add {quote(f'{key}={value}')}" for key, value in labels)
         then = f", then: `meshswarm node update {quote(name)} {options}`" if options else "."
         yield f"Add the host {name} as a {spec['Role']}{then}"
-    for spec in sorted((one["Spec"] for one in swarm.secrets), key=lambda one: one["Name"]):
+    for spec in sorted((secret["Spec"] for secret in swarm.secrets), key=lambda spec: spec["Name"]):
         command = f"meshswarm secret create {quote(spec['Name'])} FILE"
         yield f"Swarm does not reveal the secret {spec['Name']}: `{command}`{_remarks(spec)}"
-    for spec in sorted((one["Spec"] for one in swarm.configs), key=lambda one: one["Name"]):
+    for spec in sorted((config["Spec"] for config in swarm.configs), key=lambda spec: spec["Name"]):
         name = quote(spec["Name"])
         read = f"docker config inspect {name} -f '{{{{json .Spec.Data}}}}' | tr -d '\"' | base64 -d"
         yield f"Copy the config: `{read} | meshswarm config create {name} -`{_remarks(spec)}"
-    images = (_container(one).get("Image") for one in swarm.services)
+    images = (_container(service).get("Image") for service in swarm.services)
     for host in sorted({registry_of(image) for image in images if image} - {HUB}):
         yield f"If {host} needs a login: `meshswarm registry login {quote(host)}`"
 
@@ -197,13 +199,15 @@ def _left_out(spec: Json) -> Iterator[str]:
         yield "The credential spec for Windows"
     if (privileges.get("Seccomp") or {}).get("Mode") == "custom":
         yield "The seccomp profile (see `security_opt`)"
-    for one in container.get("Env") or ():
-        if "=" not in one:
-            yield f"The variable {one} without a value"
+    for variable in container.get("Env") or ():
+        if "=" not in variable:
+            yield f"The variable {variable} without a value"
     reserved = (task.get("Resources") or {}).get("Reservations") or {}
-    if any("NamedResourceSpec" in one for one in reserved.get("GenericResources") or ()):
+    if any("NamedResourceSpec" in resource for resource in reserved.get("GenericResources") or ()):
         yield "The reservation of a device by its name"
-    if any((one.get("TmpfsOptions") or {}).get("Options") for one in container.get("Mounts") or ()):
+    if any(
+        (mount.get("TmpfsOptions") or {}).get("Options") for mount in container.get("Mounts") or ()
+    ):
         yield "The options of a tmpfs"
 
 

@@ -55,8 +55,8 @@ def compose_service(service: Json) -> Json:
     spec = service["Spec"]
     task = spec["TaskTemplate"]
     container = task["ContainerSpec"]
-    variables = (one.partition("=") for one in container.get("Env") or ())
-    hosts = (one.split() for one in container.get("Hosts") or ())
+    variables = (variable.partition("=") for variable in container.get("Env") or ())
+    hosts = (host.split() for host in container.get("Hosts") or ())
     limits = container.get("Ulimits") or ()
     return filled(
         {
@@ -67,10 +67,12 @@ def compose_service(service: Json) -> Json:
             **renamed(container, StopGracePeriod=("stop_grace_period", duration)),
             "environment": {name: value for name, has_value, value in variables if has_value},
             "labels": own_labels(container.get("Labels")),
-            "ports": [_port(one) for one in service.get("Endpoint", {}).get("Ports") or ()]
-            or [_port(one) for one in spec.get("EndpointSpec", {}).get("Ports") or ()],
+            "ports": [_port(port) for port in service.get("Endpoint", {}).get("Ports") or ()]
+            or [_port(port) for port in spec.get("EndpointSpec", {}).get("Ports") or ()],
             "extra_hosts": [f"{name}={words[0]}" for words in hosts for name in words[1:]],
-            "ulimits": {one["Name"]: {"soft": one["Soft"], "hard": one["Hard"]} for one in limits},
+            "ulimits": {
+                limit["Name"]: {"soft": limit["Soft"], "hard": limit["Hard"]} for limit in limits
+            },
             "security_opt": list(_security(container.get("Privileges") or {})),
             "healthcheck": _health(container.get("Healthcheck")),
             "logging": renamed(task.get("LogDriver"), Name="driver", Options="options"),
@@ -118,7 +120,10 @@ def _security(privileges: Json) -> Iterator[str]:
 def _deploy(spec: Json) -> Json:
     task, ((mode, counts),) = spec["TaskTemplate"], spec["Mode"].items()
     placement, resources = task.get("Placement") or {}, task.get("Resources") or {}
-    spread = [one["Spread"]["SpreadDescriptor"] for one in placement.get("Preferences") or ()]
+    spread = [
+        preference["Spread"]["SpreadDescriptor"]
+        for preference in placement.get("Preferences") or ()
+    ]
     amounts = {"NanoCPUs": ("cpus", _cpus), "MemoryBytes": ("memory", _size)}
     usual_restart = {} if mode.endswith("Job") else {"condition": "any"}  # Swarm's default
     is_round_robin = spec.get("EndpointSpec", {}).get("Mode") == "dnsrr"
@@ -157,8 +162,15 @@ def _deploy(spec: Json) -> Json:
 
 
 def _generic(resources: list[Json]) -> list[Json]:
-    counted = (one["DiscreteResourceSpec"] for one in resources if "DiscreteResourceSpec" in one)
-    return [{"discrete_resource_spec": renamed(one, Kind="kind", Value="value")} for one in counted]
+    counted = (
+        resource["DiscreteResourceSpec"]
+        for resource in resources
+        if "DiscreteResourceSpec" in resource
+    )
+    return [
+        {"discrete_resource_spec": renamed(resource, Kind="kind", Value="value")}
+        for resource in counted
+    ]
 
 
 def _rollout(config: Json | None) -> Json:

@@ -55,10 +55,12 @@ class StackFile:
         name, container = service["Spec"]["Name"], service["Spec"]["TaskTemplate"]["ContainerSpec"]
         key = self._free_key("services", name)
         uses = {
-            "volumes": [self._mount(one) for one in container.get("Mounts") or ()],
-            "secrets": [self._file("Secret", one) for one in container.get("Secrets") or ()],
+            "volumes": [self._mount(mount) for mount in container.get("Mounts") or ()],
+            "secrets": [self._file("Secret", secret) for secret in container.get("Secrets") or ()],
             "configs": [
-                self._file("Config", one) for one in container.get("Configs") or () if "File" in one
+                self._file("Config", config)
+                for config in container.get("Configs") or ()
+                if "File" in config
             ],
         }
         whole = compose_service(service) | self._connections(service, key) | filled(uses)
@@ -68,14 +70,16 @@ class StackFile:
     def _connections(self, service: Json, key: str) -> Json:
         """Return `networks` or `network_mode`. The service stays reachable by its name in Swarm."""
         name, joined = service["Spec"]["Name"], {}
-        for one in attachments(service):
-            network = self._networks[one["Target"]]
+        for attachment in attachments(service):
+            network = self._networks[attachment["Target"]]
             if network["Name"] in _PREDEFINED:
                 return {"network_mode": network["Name"]}
             known = (key, f"{self.name}_{key}")
-            aliases = dict.fromkeys((*(one.get("Aliases") or ()), name))
+            aliases = dict.fromkeys((*(attachment.get("Aliases") or ()), name))
             own = {"aliases": [alias for alias in aliases if alias not in known]}
-            joined[self._network(network)] = filled(own | renamed(one, DriverOpts="driver_opts"))
+            joined[self._network(network)] = filled(
+                own | renamed(attachment, DriverOpts="driver_opts")
+            )
         return filled({"networks": joined})
 
     def _network(self, network: Json) -> str:
@@ -104,7 +108,7 @@ class StackFile:
     def _define(self, part: str, name: str, fields: Json) -> str:
         """Return the key of the object with this name, which the first use defines."""
         defined = self._parts[part]
-        key = next((key for key, one in defined.items() if one["name"] == name), None)
+        key = next((key for key, definition in defined.items() if definition["name"] == name), None)
         if key is None:
             key = self._free_key(part, name)
             defined[key] = {"name": name, **fields}

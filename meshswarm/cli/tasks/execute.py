@@ -84,8 +84,8 @@ class CommandAtEnd(TyperCommand):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Insert the missing `--`, and parse the words."""
-        options = (one for one in self.params if isinstance(one, TyperOption))
-        valued = {name for one in options if not one.is_flag for name in one.opts}
+        options = (param for param in self.params if isinstance(param, TyperOption))
+        valued = {name for option in options if not option.is_flag for name in option.opts}
         own: list[str] = ctx.meta.setdefault(ARGUMENTS, [])
         words = enumerate(args)
         for at, word in words:

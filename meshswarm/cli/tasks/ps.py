@@ -90,19 +90,19 @@ def ps(
     say_once, targets = cache(say), (target, *(more or ()))
 
     def choose(view: View) -> Iterable[Task]:
-        found = [_chosen(view, one, say_once, is_project=is_project) for one in targets]
-        specs = (one.spec for _, some in found for one in some)
+        found = [_chosen(view, target, say_once, is_project=is_project) for target in targets]
+        specs = (service.spec for _, some in found for service in some)
         stopped[:] = sorted({spec.name for spec in specs if is_stopped(spec)})
         tasks = {task.id: task for some, _ in found for task in some}.values()
         return tasks if status is None else _with_status(tasks, status)
 
     def choose_services(view: View) -> Iterable[Service]:
-        found = (_chosen(view, one, say_once, is_project=is_project) for one in targets)
+        found = (_chosen(view, target, say_once, is_project=is_project) for target in targets)
         return {service.id: service for _, some in found for service in some}.values()
 
     if quiet or services:
         tasks = choose(options.ask(lambda client: client.read(*task_list.TABLES)))
-        names = {_service_of(one, is_short=is_project) if services else one.id for one in tasks}
+        names = {_service_of(task, is_short=is_project) if services else task.id for task in tasks}
         sys.stdout.writelines(f"{name}\n" for name in sorted(names))
         return
     every = True if status else every
@@ -114,7 +114,7 @@ def ps(
 def _with_status(tasks: Collection[Task], status: str) -> list[Task]:
     """Return the running tasks, or the last task of each slot in which nothing is left to run."""
     if status == "running":
-        return [one for one in tasks if one.status.state is TaskState.RUNNING]
+        return [task for task in tasks if task.status.state is TaskState.RUNNING]
     key = attrgetter("service_id")
     slots = (slot for _, some in groupby(sorted(tasks, key=key), key) for slot in slots_of(some))
     return [slot.tasks[-1] for slot in slots if slot.dead == slot.tasks]
@@ -141,7 +141,7 @@ def show_tasks(
     scope = task_list.scope_of(every, options.format, parse_filters(filters))
 
     def sidecars(view: View) -> list[Service]:
-        return [one for one in services(view) if one.spec.task.main_service]
+        return [service for service in services(view) if service.spec.task.main_service]
 
     async def make(client: Client, view: View) -> Listing:
         awaited: list[Task] = []

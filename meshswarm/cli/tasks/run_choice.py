@@ -78,8 +78,10 @@ def _in_folder(view: View, target: str) -> tuple[Project, Loaded] | None:
         if (name := f"{folder.stack}_{target}") in view.service_ids:
             error.details += (f"`meshswarm run {name} COMMAND` uses the deployed version instead",)
         raise
-    specs = (one for one in loaded.spec.services if one.task.runtime is RuntimeKind.DOCKER)
-    if f"{folder.stack}_{target}" not in {one.name for one in specs}:
+    specs = (
+        service for service in loaded.spec.services if service.task.runtime is RuntimeKind.DOCKER
+    )
+    if f"{folder.stack}_{target}" not in {spec.name for spec in specs}:
         return None
     warn(say_notice, loaded.warnings)
     return project, loaded

@@ -13,13 +13,13 @@ from meshswarm.store.view import View
 
 def lack_tasks(view: View, sidecars: Iterable[Service]) -> bool:
     """Return whether any slot of these services has no live task."""
-    return any(slot.live is None for one in sidecars for slot in slots_wanted(view, one))
+    return any(slot.live is None for sidecar in sidecars for slot in slots_wanted(view, sidecar))
 
 
 def placeholders(view: View, sidecars: Iterable[Service]) -> Iterator[Task]:
     """Yield a pending task for each slot that cannot get one. Its id is the slot's name."""
     for service in sidecars:
-        for slot in (one for one in slots_wanted(view, service) if one.live is None):
+        for slot in (slot for slot in slots_wanted(view, service) if slot.live is None):
             if (beside := next_beside(view, service, slot)) is None or not beside.against:
                 continue
             reason = Reason.NO_SUITABLE_NODE if beside.node else Reason.WAITS_FOR_DEPENDENCY

@@ -51,8 +51,10 @@ def complete_node(ctx: typer.Context, incomplete: str) -> list[str]:
 def complete_client(ctx: typer.Context, incomplete: str) -> list[str]:
     """Return the clients whose names begin with `incomplete`."""
     members = _view(ctx, "members").members.values()
-    clients = [one for one in members if one.role is MemberRole.CLIENT and not one.is_removed]
-    return _beginning(incomplete, (one.name for one in clients if not one.is_root))
+    clients = [
+        member for member in members if member.role is MemberRole.CLIENT and not member.is_removed
+    ]
+    return _beginning(incomplete, (member.name for member in clients if not member.is_root))
 
 
 def complete_job(ctx: typer.Context, incomplete: str) -> list[str]:

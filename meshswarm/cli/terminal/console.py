@@ -21,5 +21,5 @@ class PlainConsole(Console):
         self, renderable: RenderableType, options: ConsoleOptions | None = None
     ) -> Iterable[Segment]:
         """Yield the segments of the renderable, without control characters in their texts."""
-        for one in super().render(renderable, options):
-            yield one if one.control else Segment(plain_text(one.text), one.style)
+        for segment in super().render(renderable, options):
+            yield segment if segment.control else Segment(plain_text(segment.text), segment.style)

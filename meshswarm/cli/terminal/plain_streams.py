@@ -42,7 +42,7 @@ def open_closed_streams() -> None:
 @contextmanager
 def plain_streams() -> Iterator[None]:
     """Filter stdout and stderr until the block ends."""
-    out, errors = (cast(TextIO, _PlainStream(one)) for one in (sys.stdout, sys.stderr))
+    out, errors = (cast(TextIO, _PlainStream(stream)) for stream in (sys.stdout, sys.stderr))
     with redirect_stdout(out), redirect_stderr(errors):
         yield
 

@@ -26,7 +26,7 @@ from meshswarm.reports.plain import plain
 from meshswarm.reports.wording import instant, is_restarting, state_in_words
 from meshswarm.store.view import View
 
-UNDER_WAY = frozenset(one.value for one in RolloutPhase if one.is_active or one.is_paused)
+UNDER_WAY = frozenset(phase.value for phase in RolloutPhase if phase.is_active or phase.is_paused)
 """The phases of a rollout that a listing shows."""
 
 
@@ -201,7 +201,7 @@ def _node_notes(row: Row) -> str:
     assert isinstance(problems, list), f"a list, not {problems!r}"
     disk = f"low on disk space, gets no new images: {row['low_disk']}" if row["low_disk"] else ""
     notes = (row["sickness"], row["message"], disk, row["low_volume_pool"], *problems)
-    return "; ".join(str(one) for one in notes if one)
+    return "; ".join(str(note) for note in notes if note)
 
 
 def _role(row: Row) -> str:

@@ -31,7 +31,7 @@ async def listing(client: Client, view: View) -> Listing:
             Column("CREATED", "created_at", is_wide=True),
             Column("PATH", "path", is_wide=True),
         ),
-        rows=[backup_row(node, one) for node, one in await _gathered(client, view)],
+        rows=[backup_row(node, backup) for node, backup in await _gathered(client, view)],
         if_empty="no backups are kept; `meshswarm help backup-files` shows how to schedule them",
     )
 
@@ -52,7 +52,7 @@ def backup_row(node: Node, backup: KeptBackup) -> Row:
 async def keepers(client: Client, names: Sequence[str]) -> dict[str, NodeId]:
     """Return a node that keeps each of these backups. Raises `NotFound`."""
     view = await client.read(Table.NODES)
-    found = {one.name: node.id for node, one in await _gathered(client, view)}
+    found = {backup.name: node.id for node, backup in await _gathered(client, view)}
     for name in names:
         if name not in found:
             raise NotFound(f"there is no backup {name!r}", hint="meshswarm volume backups ls")
@@ -86,11 +86,13 @@ async def _gathered(client: Client, view: View) -> list[tuple[Node, KeptBackup]]
         try:
             async with turns:
                 reply = await (await client.reach(node.id)).call(LIST, timeout_s=ANSWER_S)
-            found.extend((node, one) for one in codec.decode(whole_of(reply), list[KeptBackup]))
+            found.extend(
+                (node, backup) for backup in codec.decode(whole_of(reply), list[KeptBackup])
+            )
         except MeshswarmError as error:
             say(f"{unknown}: {error.message}")
 
     async with asyncio.TaskGroup() as group:
         for node in view.servers():
             group.create_task(ask(node), name="list backups")
-    return sorted(found, key=lambda one: (name_parts(one[1].name), one[0].name))
+    return sorted(found, key=lambda path: (name_parts(path[1].name), path[0].name))

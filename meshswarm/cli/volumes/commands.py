@@ -39,7 +39,7 @@ def ls(
     Example: `meshswarm volume ls --filter node=n1`
     """
     # A stale read may reach a manager of a release without transfers.
-    tables = [one for one in TABLES if not stale or one is not Table.VOLUME_TRANSFERS]
+    tables = [table for table in TABLES if not stale or table is not Table.VOLUME_TRANSFERS]
     options = options_of(ctx, output, stale=stale)
     show_list(
         options, [*tables, Table.ROLLOUTS], Lister(size_timeout), filters=filters, watch=watch

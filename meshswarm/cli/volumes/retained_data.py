@@ -59,7 +59,7 @@ def ls(
             Column("SINCE", "since"),
         )
         return Listing(
-            columns=columns, rows=[retained_row(*one) for one in await _all(client, view)]
+            columns=columns, rows=[retained_row(*pair) for pair in await _all(client, view)]
         )
 
     async def ever(client: Client) -> AsyncGenerator[Listing]:

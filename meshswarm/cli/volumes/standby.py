@@ -131,7 +131,9 @@ def ls(
             if volume is None
             else [takeovers.volume_group_with(view, volume_name(view, volume))]
         )
-        kept = sorted((one for row in rows for one in row.kept), key=lambda one: one.at_ms)
+        kept = sorted(
+            (snapshot for row in rows for snapshot in row.kept), key=lambda snapshot: snapshot.at_ms
+        )
         columns = (
             Column("NAME", "name", is_kept=True),
             Column("VOLUMES", "volumes", is_kept=True),
@@ -139,7 +141,7 @@ def ls(
             Column("STACK REVISION", "stack_revision"),
             Column("MESSAGE", "message", is_note=True),
         )
-        return Listing(columns=columns, rows=[snapshot_row(one) for one in kept])
+        return Listing(columns=columns, rows=[snapshot_row(snapshot) for snapshot in kept])
 
     show_list(options_of(ctx, output), TABLES, make, filters=filters, watch=watch)
 
@@ -197,4 +199,6 @@ def remove(ctx: typer.Context, volume: Volume, snapshot: Snapshot, output: Outpu
 
 def _stored_name(row: VolumeGroup, name: str) -> str:
     """Return the stored name of a snapshot, which may be given as `backup ls` shows it."""
-    return next((one.name for one in row.kept if snapshot_name(row, one.name) == name), name)
+    return next(
+        (snapshot.name for snapshot in row.kept if snapshot_name(row, snapshot.name) == name), name
+    )

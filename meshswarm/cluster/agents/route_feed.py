@@ -158,17 +158,19 @@ class RouteFeed:
         others = [peer for peer in self._others() if everywhere and self._is_live(peer.id)]
         with suppress(TimeoutError):
             async with asyncio.timeout(routes.CONFIRM_S), asyncio.TaskGroup() as group:
-                asked = [group.create_task(self._ask(one, index), name="confirm") for one in others]
+                asked = [
+                    group.create_task(self._ask(peer, index), name="confirm") for peer in others
+                ]
                 await self._reach(index)
                 needed = self._changed_at
                 while self._lag(needed):  # noqa: ASYNC110 -- nodes may also fall silent
                     await asyncio.sleep(LOOK_S)
-            return all(one.result() for one in asked)
+            return all(mount.result() for mount in asked)
         return False
 
     def _lag(self, index: int) -> bool:
         readers = self._readers.values()
-        return any(one.applied < index and self._is_live(one.node_id) for one in readers)
+        return any(reader.applied < index and self._is_live(reader.node_id) for reader in readers)
 
     def _is_live(self, node_id: NodeId) -> bool:
         node = self._feed.view.nodes.get(node_id)
@@ -195,9 +197,11 @@ def _concerned(view: View, changed: Iterable[Key]) -> Iterator[Key]:
         tasks = [TaskId(key)] if table is Table.TASKS else []
         if table is Table.NODES:
             tasks += view.tasks_by_node.get(NodeId(key), ())
-            yield from ((Table.TASKS, one) for one in tasks)
-        services.update(view.tasks[one].service_id for one in tasks if one in view.tasks)
-    yield from ((Table.SERVICES, one) for one in services)
+            yield from ((Table.TASKS, task_id) for task_id in tasks)
+        services.update(
+            view.tasks[task_id].service_id for task_id in tasks if task_id in view.tasks
+        )
+    yield from ((Table.SERVICES, service) for service in services)
 
 
 def _preparing_node(view: View, key: Key) -> NodeId | None:

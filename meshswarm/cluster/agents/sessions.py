@@ -247,9 +247,9 @@ class AgentSessions:
     def _on_ask(self, peer: Peer, body: object, payloads: tuple[bytes, ...]) -> None:
         """Answer a manager's question about suspects: report now, and again when the suspects
         answer."""
-        if not isinstance(body, list) or not all(isinstance(one, str) for one in body):
+        if not isinstance(body, list) or not all(isinstance(name, str) for name in body):
             raise codec.Undecodable(f"not a list of nodes: {body!r:.100}")
-        suspects = [NodeId(one) for one in body[:MAX_ASKED] if one in self._serving]
+        suspects = [NodeId(node_id) for node_id in body[:MAX_ASKED] if node_id in self._serving]
         self._asked = dict.fromkeys(suspects, peer)
         self._probe(suspects)
         self._tell([peer])

@@ -60,9 +60,11 @@ class Twins:
         """
         if node.role is NodeRole.WORKER and self._now() < self._redialed_at:
             await asyncio.sleep(self._redialed_at - self._now())
-        managers = [one for one in others if one.id != node.id]
+        managers = [peer for peer in others if peer.id != node.id]
         async with asyncio.TaskGroup() as group:
-            asked = {one: group.create_task(self._ask(one, node, incarnation)) for one in managers}
+            asked = {
+                peer: group.create_task(self._ask(peer, node, incarnation)) for peer in managers
+            }
         for manager, answer in asked.items():
             if answer.result():
                 self._endpoint.refuse(node.id, node.incarnation)

@@ -43,7 +43,7 @@ class Authority:
     def for_server(self, name: str, hosts: Iterable[str], now: datetime) -> bytes:
         """Return a new private key and its certificate for these names and addresses, in PEM."""
         key = new_key()
-        names = x509.SubjectAlternativeName([_host(one) for one in dict.fromkeys(hosts)])
+        names = x509.SubjectAlternativeName([_host(host) for host in dict.fromkeys(hosts)])
         certificate = (
             self._begun(_named(name), key.public_key(), now + timedelta(days=SERVER_DAYS))
             .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), False)

@@ -393,7 +393,7 @@ class Driver:
             if self._waiting:
                 self._settle(entry, applied.outcome)
             self.state_hash.note(applied.view, applied.outcome, applied.changed)
-        view, changed = results[-1].view, (one.changed for one in results)
+        view, changed = results[-1].view, (result.changed for result in results)
         self.feed.publish(view, frozenset[Key]().union(*changed))
         self.core.applied(view.index)
         if any(entry.kind is EntryKind.CONF_CHANGE for entry in committed):

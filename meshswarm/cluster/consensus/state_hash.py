@@ -74,10 +74,12 @@ def state_fingerprint(
     `paced` passes on the encoded parts, and may pause between them. Of a refusal only the code
     counts: clients' sessions outlive an upgrade, and each release may word a refusal differently.
     """
-    for one in view.clients.values():
-        if any(answer.refusal or answer.parts for answer in one.answers.values()):
-            answers = {number: _without_words(answer) for number, answer in one.answers.items()}
-            view = evolve(view, clients=view.clients.set(one.id, evolve(one, answers=answers)))
+    for session in view.clients.values():
+        if any(answer.refusal or answer.parts for answer in session.answers.values()):
+            answers = {number: _without_words(answer) for number, answer in session.answers.items()}
+            view = evolve(
+                view, clients=view.clients.set(session.id, evolve(session, answers=answers))
+            )
     digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
     for part in paced(view_slices(view)):
         digest.update(part)

@@ -331,7 +331,7 @@ def _plain_body(head: bytes, entries: Sequence[Entry]) -> bytes:
 def _sealed_body(salt: bytes, key: DataKey, head: bytes, entries: Sequence[Entry]) -> bytes:
     """Encrypt the data of all entries at once, bound to the rest of the record and the segment."""
     data = b"".join([entry.data for entry in entries])
-    about = [_ENTRY.pack(one.term, _NUMBERS[one.kind], len(one.data)) for one in entries]
+    about = [_ENTRY.pack(entry.term, _NUMBERS[entry.kind], len(entry.data)) for entry in entries]
     size = LEAST_BYTES - _HEAD.size + len(head) + ENTRY_BYTES * len(about)
     length = _LENGTH.pack(size + OVERHEAD_BYTES + len(data), len(about), entries[0].index)
     start = b"".join((length, head, *about))

@@ -131,7 +131,9 @@ def examine(directory: Path, ring: KeyRing = NO_KEYS) -> Contents | None:
     if not numbers:
         return None
     # Segments before a gap were removed, but a crash may have restored some of the names.
-    start = max([at for at, (one, two) in enumerate(pairwise(numbers), 1) if two > one + 1] or [0])
+    start = max(
+        [at for at, (earlier, two) in enumerate(pairwise(numbers), 1) if two > earlier + 1] or [0]
+    )
     scan = _Scan(ring)
     for number in numbers[start:]:
         scan.take_segment(number, directory / segment_name(number))

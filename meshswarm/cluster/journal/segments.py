@@ -180,7 +180,11 @@ class Log:
     def outdated(self) -> list[Segment]:
         """The segments that are full, and are not encrypted with the present key."""
         needed = (self._segments[number] for number in self._needed)
-        return [one for one in needed if one.key is not self.key and one is not self._segment]
+        return [
+            segment
+            for segment in needed
+            if segment.key is not self.key and segment is not self._segment
+        ]
 
     def replace(self, copy: SegmentCopy) -> None:
         """Use this copy of a segment from now on, unless the segment is no longer needed."""

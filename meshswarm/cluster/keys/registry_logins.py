@@ -71,7 +71,7 @@ class RegistryLogins:
         is_due = host in view.registry_logins and (
             node_id in managers
             or pulls_from(view, node_id, host)
-            or not any(one.id in managers for one in engine_nodes(view))
+            or not any(node.id in managers for node in engine_nodes(view))
         )
         login = self._opened(view, host) if is_due else ()
         return await self._link_to(node_id).call(DIGEST, image, login, timeout_s=2 * ASK_S)
@@ -83,7 +83,7 @@ class RegistryLogins:
         if (stacks := peer.access.stacks) and asked.stack not in stacks:
             raise Denied(f"{peer.name} may only change {', '.join(stacks)}, not {asked.stack:.80}")
         hosts = registries_of(asked.needed.spec, view.images)
-        host = next((one for one in hosts if one in view.registry_logins), None)
+        host = next((host for host in hosts if host in view.registry_logins), None)
         if stacks and host is not None and not self._may_lend(view, asked, host):
             raise Denied(f"that node gets the login for {host} only with a task that needs it")
         login = () if host is None else self._opened(view, host)

@@ -251,7 +251,9 @@ class MemberChanges:
     async def _propose(self, command: Simple) -> None:
         """Append the command, but not again within `AGAIN_S`: the state may refuse it."""
         now = asyncio.get_running_loop().time()
-        self._proposed = {one: at for one, at in self._proposed.items() if now - at < AGAIN_S}
+        self._proposed = {
+            proposal: at for proposal, at in self._proposed.items() if now - at < AGAIN_S
+        }
         if command not in self._proposed:
             await self._proposals.append_own(command)
             self._proposed[command] = now

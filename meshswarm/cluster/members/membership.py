@@ -149,10 +149,12 @@ class Membership:
         was_behind, self._state_at = self.is_behind, at
         if not members or (members is self._members and conf == self._conf and not was_behind):
             return False
-        has_ours = not conf.voters or any(one in members for one in (*self.founders, *conf.voters))
-        if not has_ours and any(one.role is MemberRole.MANAGER for one in members.values()):
+        has_ours = not conf.voters or any(
+            node_id in members for node_id in (*self.founders, *conf.voters)
+        )
+        if not has_ours and any(member.role is MemberRole.MANAGER for member in members.values()):
             return False  # a restored log begins with the members of the original cluster
-        for node_id in [one for one in self.moved if one in self._members]:
+        for node_id in [node_id for node_id in self.moved if node_id in self._members]:
             is_same = (
                 node_id in members and members[node_id].address == self._members[node_id].address
             )
@@ -171,10 +173,10 @@ class Membership:
             self._set(self._configured)
         else:
             self._set(self._present(self._members, self._conf))
-            gone = [one for one in self._members.values() if is_cut_off(one, self._conf)]
-            self.removed = frozenset(one.id for one in gone)
+            gone = [member for member in self._members.values() if is_cut_off(member, self._conf)]
+            self.removed = frozenset(member.id for member in gone)
             self.removed_nodes = frozenset(
-                one.id for one in gone if one.role is not MemberRole.CLIENT
+                member.id for member in gone if member.role is not MemberRole.CLIENT
             )
         has_changed = (self.allowed, self.removed) != before
         if has_changed:
@@ -212,7 +214,7 @@ class Membership:
 
     def lacks_peers(self, members: Mapping[NodeId, Member]) -> bool:
         """Return whether the state lacks a configured peer whose name is free."""
-        taken = {one.name for one in members.values() if not one.is_removed}
+        taken = {member.name for member in members.values() if not member.is_removed}
         return any(peer.name not in taken for peer in self.unknown_to(members))
 
     def overruled_by(self, members: Mapping[NodeId, Member]) -> set[str]:

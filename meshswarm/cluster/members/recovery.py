@@ -129,7 +129,7 @@ def _entries(survivor: Survivor, identity: Identity, address: str, now_us: int) 
     yield Entry(index, term, confchange.encode(change), EntryKind.CONF_CHANGE)
     what = f"it goes on without {', '.join(survivor.others) or 'anybody'}"
     commands: list[Command] = [RecordNodeEvent(node_id=own, event=RECOVERED, message=what)]
-    commands += leaving_out(view, [one for one in conf.voters if one != own])
+    commands += leaving_out(view, [node_id for node_id in conf.voters if node_id != own])
     member = view.members.get(own)
     if member is not None and address and member.address != address:
         commands.append(SetMemberAddress(node_id=own, address=address))

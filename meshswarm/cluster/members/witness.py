@@ -109,16 +109,18 @@ class LinkWatch:
 
     def symptoms(self) -> Symptoms:
         """Return the lossy links. A silent server is left to the heartbeats."""
-        return Symptoms(lossy=tuple(sorted(x for x, one in self._links.items() if one.is_lossy)))
+        return Symptoms(
+            lossy=tuple(sorted(x for x, health in self._links.items() if health.is_lossy))
+        )
 
     async def run(self) -> None:
         """Call the other managers in rounds, until cancelled."""
         while True:
             await asyncio.sleep(ROUND_S)
-            others = [one for one in self._membership.managers if one.id != self._own]
+            others = [manager for manager in self._membership.managers if manager.id != self._own]
             async with asyncio.TaskGroup() as group:
                 rounds = {x.id: group.create_task(self._round(x), name="link") for x in others}
-            self._links = {node_id: one.result() for node_id, one in rounds.items()}
+            self._links = {node_id: ping.result() for node_id, ping in rounds.items()}
 
     async def _round(self, peer: Peer) -> LinkHealth:
         health, usual_s = self._links.get(peer.id, LinkHealth()), self._usual_s.get(peer.id)
@@ -127,7 +129,7 @@ class LinkWatch:
         # The usual delay falls at once, and rises slowly after a change of the route.
         usual_s = min(*delays_s, math.inf if usual_s is None else usual_s + RESENT_S / 20)
         self._usual_s[peer.id] = usual_s
-        return health.after(sum(one < usual_s + RESENT_S for one in delays_s))
+        return health.after(sum(delay_s < usual_s + RESENT_S for delay_s in delays_s))
 
     async def _delay_s(self, peer: Peer) -> float:
         now = asyncio.get_running_loop().time

@@ -42,7 +42,7 @@ def one_or_more(cursor: Cursor) -> list[str]:
 def tmpfs(cursor: Cursor) -> list[str]:
     """Read directories in memory: `PATH`, or `PATH:OPTIONS`."""
     found = one_or_more(cursor)
-    paths = [one.partition(":")[0] for one in dict.fromkeys(found)]
+    paths = [text.partition(":")[0] for text in dict.fromkeys(found)]
     for path in sorted({path for path in paths if paths.count(path) > 1}):
         cursor.not_in_compose(f"`{path:.80}` is here twice")
     return found
@@ -68,9 +68,9 @@ def log_options(cursor: Cursor) -> dict[str, str]:
     places = (cursor.entries(named=True) or {}).items()
     empty = {key: "" for key, place in places if place.is_null}
     given = {
-        key: applied(value_types.text_or_number, one) for key, one in places if key not in empty
+        key: applied(value_types.text_or_number, other) for key, other in places if key not in empty
     }
-    return empty | {key: one for key, one in given.items() if one is not None}
+    return empty | {key: value for key, value in given.items() if value is not None}
 
 
 def storage_options(cursor: Cursor) -> dict[str, str]:
@@ -244,7 +244,7 @@ def hosts(cursor: Cursor) -> list[str]:
     if cursor.is_mapping:
         for name, place in (cursor.entries(named=True) or {}).items():
             given = place.items() if place.is_list else (place,)
-            found += [f"{name}:{_address(text(one))}" for one in given]
+            found += [f"{name}:{_address(text(other))}" for other in given]
         return found
     for item in cursor.items():
         given_text = applied(text, item)
@@ -314,7 +314,7 @@ def namespace(*words: str, is_shared: bool = False) -> Callable[[Cursor], str | 
         if is_shared and (owner := owner_in(word)):
             return owner
         others = ["`service:NAME`"] if is_shared else []
-        allowed = " or ".join([*(f"`{one}`" for one in words if one), *others])
+        allowed = " or ".join([*(f"`{word}`" for word in words if word), *others])
         if word.startswith(("service:", "container:")):
             what = word.partition(":")[0]
             raise NotRunnable(

@@ -84,5 +84,5 @@ def whole_number(cursor: Cursor) -> int:
 def names(cursor: Cursor) -> object:
     """Read a list of names, or a mapping of names to settings."""
     if cursor.is_mapping:
-        return {name: applied(anything, one) for name, one in (cursor.entries() or {}).items()}
+        return {name: applied(anything, entry) for name, entry in (cursor.entries() or {}).items()}
     return list_of(text)(cursor)

@@ -202,7 +202,7 @@ _SERVICE: _Rows = (
     _yes("x-meshswarm.volumes", section, "How volumes and paths bind tasks to their nodes"),
     _yes(
         "x-meshswarm.volumes.on_lost_node",
-        choice({one.value: one for one in LostNode}),
+        choice({node.value: node for node in LostNode}),
         "wait (default): wait for the node; empty: start elsewhere with empty volumes",
     ),
     *_under(
@@ -440,7 +440,7 @@ _JOB: _Rows = (
         ),
         _yes(
             "missed_fires",
-            choice({one.value: one for one in MissedFires}),
+            choice({fires.value: fires for fires in MissedFires}),
             "one (default): one run makes up for all missed ones; skip: none does",
         ),
     ),

@@ -326,7 +326,7 @@ def label_files(cursor: Cursor) -> tuple[EnvironmentFile, ...]:
     """Read a path or a list of paths."""
     places = (cursor,) if cursor.is_text else cursor.items()
     found = [(place, applied(path, place)) for place in places]
-    return tuple(EnvironmentFile(cursor=place, path=one) for place, one in found if one)
+    return tuple(EnvironmentFile(cursor=place, path=name) for place, name in found if name)
 
 
 def anything(cursor: Cursor) -> Any:
@@ -335,7 +335,9 @@ def anything(cursor: Cursor) -> Any:
         case yaml_source.Sequence():
             return [anything(item) for item in cursor.items()]
         case yaml_source.Mapping():
-            return {key: anything(one) for key, one in (cursor.entries(named=True) or {}).items()}
+            return {
+                key: anything(entry) for key, entry in (cursor.entries(named=True) or {}).items()
+            }
         case _:
             return cursor.scalar()
 

@@ -102,7 +102,7 @@ def with_autoscale(spec: ServiceSpec, own: Section | None) -> ServiceSpec:
         given.cursor.fault(f"is for replicated services, not for mode `{spec.mode.value}`")
     wanted: Section | None = given.get("target")
     targets = tuple(_targets(wanted)) if wanted else ()
-    periods = [period for one in given.get("schedule", ()) if (period := _period(one))]
+    periods = [period for entry in given.get("schedule", ()) if (period := _period(entry))]
     if len(periods) > MAX_PERIODS:
         given.at("schedule").fault(f"has more than {MAX_PERIODS} entries")
     low, high = given.get("min", 1), given.get("max", MAX_SCALED)

@@ -61,7 +61,7 @@ class Build:
 
 def builds_of(root: Section, spec: StackSpec) -> tuple[Build, ...]:
     """Return the builds of all services and jobs that have an image."""
-    images = {one.name: one.task.image for one in spec.services}
+    images = {service.name: service.task.image for service in spec.services}
     images |= {job.name: job.service.task.image for job in spec.jobs}
     sections: dict[str, Section] = {**root.get("services", {}), **root.get("jobs", {})}
     return tuple(
@@ -105,18 +105,21 @@ def _recipe(how: Section, image: str, remote: str, platform: str) -> Recipe:
         platform=platform,
         args={name: value for name, value in args.items() if value is not None},
         labels=how.get("labels", {}),
-        cache_from=tuple(one for one in _caches(how) if "=" not in one),
+        cache_from=tuple(cache for cache in _caches(how) if "=" not in cache),
         no_cache=how.get("no_cache", False),
         pull=how.get("pull", False),
         network=how.get("network", ""),
         extra_hosts=tuple(how.get("extra_hosts", ())),
         shm_size=how.get("shm_size", 0),
-        ulimits={name: (one["soft"], one["hard"]) for name, one in how.get("ulimits", {}).items()},
+        ulimits={
+            name: (ulimit["soft"], ulimit["hard"])
+            for name, ulimit in how.get("ulimits", {}).items()
+        },
     )
 
 
 def _caches(how: Section) -> list[str]:
-    return [one.removeprefix("type=registry,ref=") for one in how.get("cache_from", ())]
+    return [source.removeprefix("type=registry,ref=") for source in how.get("cache_from", ())]
 
 
 def _buildx_options(how: Section, is_local: bool) -> dict[str, tuple[str, ...]]:
@@ -129,9 +132,11 @@ def _buildx_options(how: Section, is_local: bool) -> dict[str, tuple[str, ...]]:
     found = {
         "ssh": [f"--ssh={key}" for key in keys],
         "cache_from": [f"--cache-from={written}" for written, short in caches if "=" in short],
-        "cache_to": [f"--cache-to={one}" for one in how.get("cache_to", ())],
-        "no_cache_filter": [f"--no-cache-filter={one}" for one in how.get("no_cache_filter", ())],
-        "entitlements": [f"--allow={one}" for one in how.get("entitlements", ())],
+        "cache_to": [f"--cache-to={target}" for target in how.get("cache_to", ())],
+        "no_cache_filter": [
+            f"--no-cache-filter={stage}" for stage in how.get("no_cache_filter", ())
+        ],
+        "entitlements": [f"--allow={entitlement}" for entitlement in how.get("entitlements", ())],
         "privileged": ["--allow=security.insecure"] if how.get("privileged") else [],
     }
     for key in ("provenance", "sbom"):

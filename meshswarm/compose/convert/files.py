@@ -165,7 +165,9 @@ def definitions(kind: FileKind, root: Section, stack: str, read: Read) -> Defini
             )
         labels = defined.get("labels", {}) | _templating(defined, data or b"")
         contents.append(Content(kind=kind, name=name, data=data or b"", labels=labels))
-    templates = frozenset(key for key, one in sections.items() if one.get("template_driver"))
+    templates = frozenset(
+        key for key, section in sections.items() if section.get("template_driver")
+    )
     return Definitions(kind=kind, names=names, contents=tuple(contents), templates=templates)
 
 

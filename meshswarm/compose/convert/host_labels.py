@@ -38,6 +38,8 @@ def with_host_labels(spec: ServiceSpec, own: Section | None) -> ServiceSpec:
     if volumes and (paths := volumes.get("shared_paths")):
         spec = evolve(spec, labels={**spec.labels, SHARED_PATHS: ",".join(filter(None, paths))})
         for folder in paths_in(spec, SHARED_PATHS):
-            if not any(is_within(path_of(one), folder) for one in spec.task.mounts if path_of(one)):
+            if not any(
+                is_within(path_of(mount), folder) for mount in spec.task.mounts if path_of(mount)
+            ):
                 volumes.at("shared_paths").warn(f"the service mounts nothing of {folder:.80}")
     return spec

@@ -58,4 +58,6 @@ def with_image_updates(spec: ServiceSpec, own: Section | None) -> ServiceSpec:
     except cron.BadSchedule as error:
         given.cursor.fault(str(error))
     labels = {key: given.get(key.rpartition(".")[2]) for key in (UPDATE, WINDOW, TIMEZONE)}
-    return evolve(spec, labels={**spec.labels, **{k: one for k, one in labels.items() if one}})
+    return evolve(
+        spec, labels={**spec.labels, **{k: label for k, label in labels.items() if label}}
+    )

@@ -143,7 +143,7 @@ def _use(key: str, network: Section | None, aliases: tuple[str, ...], stack: str
 def _ipam(section: Section | None) -> dict[str, Any]:
     if section is None:
         return {}
-    ranges = [dict(one.values) for one in section.get("config", ())]
+    ranges = [dict(pool.values) for pool in section.get("config", ())]
     return {**section.values, "config": ranges} if ranges else dict(section.values)
 
 

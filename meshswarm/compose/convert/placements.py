@@ -92,7 +92,9 @@ def placement_of(
     extension: Section | None = own.get("placement") if own else None
     defaults = Placement()
     preferences = placed.get("preferences", ()) if placed else ()
-    spread_over = tuple(key for one in preferences if (key := _preference(one)) is not None)
+    spread_over = tuple(
+        key for preference in preferences if (key := _preference(preference)) is not None
+    )
     if extension and "max_skew" in extension.places:
         mode: Mode = deploy.get("mode", Mode.REPLICATED)
         if mode.is_global:
@@ -114,14 +116,14 @@ def placement_of(
     )
 
 
-def _preference(one: Section) -> str | None:
-    if "spread" not in one.places:
-        one.cursor.cannot_run("needs a `spread`: it is the only preference there is")
-    key: str | None = one.get("spread")
+def _preference(each_section: Section) -> str | None:
+    if "spread" not in each_section.places:
+        each_section.cursor.cannot_run("needs a `spread`: it is the only preference there is")
+    key: str | None = each_section.get("spread")
     try:
         return None if key is None else placement_text.spread_key(key)
     except ValueError as error:  # Swarm accepts and ignores it
-        one.at("spread").warn(f"has no effect: {error}")
+        each_section.at("spread").warn(f"has no effect: {error}")
         return None
 
 
@@ -147,16 +149,18 @@ def devices_of(deploy: Section) -> tuple[DeviceRequest, ...]:
     reserved: Section | None = resources.get("reservations") if resources else None
     if reserved is None:
         return ()
-    wanted = [_generic(one) for one in reserved.get("generic_resources", ())]
-    wanted += [_device(one) for one in reserved.get("devices", ())]
+    wanted = [_generic(resource) for resource in reserved.get("generic_resources", ())]
+    wanted += [_device(device) for device in reserved.get("devices", ())]
     return tuple(request for request in wanted if request is not None)
 
 
-def _generic(one: Section) -> DeviceRequest | None:
-    spec: Section | None = one.get("discrete_resource_spec")
+def _generic(each_section: Section) -> DeviceRequest | None:
+    spec: Section | None = each_section.get("discrete_resource_spec")
     if spec is None:
-        if "discrete_resource_spec" not in one.places:
-            one.cursor.cannot_run("needs a `discrete_resource_spec`: {kind: gpu, value: 1}")
+        if "discrete_resource_spec" not in each_section.places:
+            each_section.cursor.cannot_run(
+                "needs a `discrete_resource_spec`: {kind: gpu, value: 1}"
+            )
         return None
     if "kind" not in spec.places:
         spec.cursor.cannot_run("needs a `kind`")
@@ -164,22 +168,22 @@ def _generic(one: Section) -> DeviceRequest | None:
     return None if kind is None else DeviceRequest(kind=kind, count=spec.get("value", 1))
 
 
-def _device(one: Section) -> DeviceRequest | None:
-    capabilities: tuple[str, ...] = one.get("capabilities", ())
+def _device(each_section: Section) -> DeviceRequest | None:
+    capabilities: tuple[str, ...] = each_section.get("capabilities", ())
     if not capabilities:
-        if not one.is_wrong("capabilities"):
+        if not each_section.is_wrong("capabilities"):
             missing = "needs `capabilities`, such as [gpu]"
-            is_there = "capabilities" in one.places
-            (one.cursor.cannot_run if is_there else one.cursor.fault)(missing)
+            is_there = "capabilities" in each_section.places
+            (each_section.cursor.cannot_run if is_there else each_section.cursor.fault)(missing)
         return None
-    if "count" in one.places and "device_ids" in one.places:
-        one.at("count").fault("say either `count` or `device_ids`")
-    options: dict[str, Any] = one.get("options", {})
+    if "count" in each_section.places and "device_ids" in each_section.places:
+        each_section.at("count").fault("say either `count` or `device_ids`")
+    options: dict[str, Any] = each_section.get("options", {})
     return DeviceRequest(
         kind=capabilities[0],
-        count=one.get("count", 0),
-        ids=one.get("device_ids", ()),
-        driver=one.get("driver", ""),
+        count=each_section.get("count", 0),
+        ids=each_section.get("device_ids", ()),
+        driver=each_section.get("driver", ""),
         capabilities=capabilities,
         options=options,
     )

@@ -75,7 +75,7 @@ def with_ports(service: Section, task: TaskSpec) -> TaskSpec:
 
 def bound_to_addresses(all_ports: Iterable[Port]) -> set[tuple[int, Protocol]]:
     """Return the ports that are published on one address. No node can open them on all others."""
-    return {(one.published, one.protocol) for one in all_ports if not one.can_be_ingress}
+    return {(port.published, port.protocol) for port in all_ports if not port.can_be_ingress}
 
 
 def in_mode(

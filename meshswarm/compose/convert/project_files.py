@@ -139,10 +139,10 @@ class Taken:
         """Return the file uses that give a task this file or folder at `target`."""
         mode = 0o555 if self.is_executable else None
         first, *more = (
-            FileUse(kind=one.kind, source=one.name, target=target, mode=mode)
-            for one in self.contents
+            FileUse(kind=content.kind, source=content.name, target=target, mode=mode)
+            for content in self.contents
         )
-        return (evolve(first, form=self.form), *(evolve(one, form=FileForm.MORE) for one in more))
+        return (evolve(first, form=self.form), *(evolve(use, form=FileForm.MORE) for use in more))
 
 
 class FilePacker:
@@ -160,7 +160,9 @@ class FilePacker:
     @property
     def taken(self) -> tuple[Taken, ...]:
         """Return all packed files and folders, in the order of the services."""
-        return tuple(one for one in self._taken.values() if one is not None and not one.is_large)
+        return tuple(
+            taken for taken in self._taken.values() if taken is not None and not taken.is_large
+        )
 
     def pack(
         self, source: str, place: Cursor, *, is_seed: bool = False, is_optional: bool = False
@@ -184,14 +186,14 @@ class FilePacker:
     def kind_of(self, source: str) -> EntryKind | None:
         """Return the kind of the entry at an absolute path, or None if it cannot be read."""
         try:
-            return next((one.kind for one in self._look(source, 1)), None)
+            return next((entry.kind for entry in self._look(source, 1)), None)
         except OSError:
             return None
 
     def around(self, source: str) -> str:
         """Return the written folder around a path, other than the project's; empty for none."""
-        outer = (one for one in sorted(self.written) if source.startswith(f"{one}/"))
-        return next((self.path_of(one) for one in outer if one != self._directory), "")
+        outer = (path for path in sorted(self.written) if source.startswith(f"{path}/"))
+        return next((self.path_of(info) for info in outer if info != self._directory), "")
 
     def volume_of(self, source: str) -> str:
         """Return the name of the volume that replaces a folder that services may write."""
@@ -216,16 +218,16 @@ class FilePacker:
             entries = (FolderEntry(kind=EntryKind.FOLDER),)
         if not entries:
             raise Unfit("is not in the project; for a path of the nodes write an absolute one")
-        is_folder, size = entries[0].kind is EntryKind.FOLDER, sum(one.size for one in entries)
+        is_folder, size = entries[0].kind is EntryKind.FOLDER, sum(entry.size for entry in entries)
         is_large = len(entries) > MAX_ENTRIES or size > self._left
-        is_large = is_large or any(one.size > MAX_FILE_BYTES for one in entries)
+        is_large = is_large or any(entry.size > MAX_FILE_BYTES for entry in entries)
         if not (is_large and is_seed):  # a database may leave its socket among its files
             _refuse_special(entries)
         if is_large:
             return self._large(source, is_folder=is_folder)
         self._left -= size
-        files = [one for one in entries if one.kind is EntryKind.FILE]
-        contents = {one.path: self._content(source, one) for one in files}
+        files = [entry for entry in entries if entry.kind is EntryKind.FILE]
+        contents = {entry.path: self._content(source, entry) for entry in files}
         shown = self.path_of(source)
         for path, content in contents.items():
             warn_of_ciphertext(place, f"{shown}/{path}" if path else shown, content)
@@ -235,7 +237,7 @@ class FilePacker:
         elif is_folder:
             data, form = archive_of(entries[1:], contents), FileForm.FOLDER
         pieces = self._pieces(source, data, ".seed" if is_seed else "")
-        if is_seed and any(one.changed_s for one in entries):
+        if is_seed and any(entry.changed_s for entry in entries):
             undated = archive_of(without_times(entries), contents, is_seed=True)
             pieces = tuple(
                 map(_with_digest, pieces, self._pieces(source, undated, ""), strict=False)
@@ -284,7 +286,7 @@ def name_of(stack: str, path: str) -> str:
 
 def without_times(entries: Iterable[FolderEntry]) -> tuple[FolderEntry, ...]:
     """Return copies of the entries without their times."""
-    return tuple(evolve(one, changed_s=0) for one in entries)
+    return tuple(evolve(entry, changed_s=0) for entry in entries)
 
 
 def _with_digest(piece: Content, undated: Content) -> Content:
@@ -321,9 +323,9 @@ def _undated_members(archive: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _refuse_special(entries: Iterable[FolderEntry]) -> None:
-    for one in entries:
-        if one.kind is EntryKind.OTHER:
-            which = f"has `{one.path:.100}`, which" if one.path else "is a file that"
+    for entry in entries:
+        if entry.kind is EntryKind.OTHER:
+            which = f"has `{entry.path:.100}`, which" if entry.path else "is a file that"
             raise Unfit(f"{which} is neither file nor folder; write an absolute path for it")
 
 
@@ -371,17 +373,17 @@ def with_files(spec: StackSpec, root: Section, packer: FilePacker) -> StackSpec:
     def packed(service: ServiceSpec, kind: str) -> ServiceSpec:
         return _with_files(service, section_of(service, kind), packer)
 
-    everyone = [(one, "services") for one in spec.services]
-    everyone += [(one.service, "jobs") for one in spec.jobs]
+    everyone = [(service, "services") for service in spec.services]
+    everyone += [(job.service, "jobs") for job in spec.jobs]
     packer.written = frozenset(
         str(mount.source)
         for service, kind in everyone
         for mount, place in _mounted(service, section_of(service, kind))
         if _is_of_project(mount, place) and not mount.read_only
     )
-    services = tuple(packed(one, "services") for one in spec.services)
-    jobs = tuple(evolve(one, service=packed(one.service, "jobs")) for one in spec.jobs)
-    names = tuple(content.name for one in packer.taken for content in one.contents)
+    services = tuple(packed(service, "services") for service in spec.services)
+    jobs = tuple(evolve(job, service=packed(job.service, "jobs")) for job in spec.jobs)
+    names = tuple(content.name for taken in packer.taken for content in taken.contents)
     return evolve(spec, services=services, jobs=jobs, configs=(*spec.configs, *names))
 
 
@@ -399,7 +401,7 @@ def _with_files(service: ServiceSpec, section: Section, packer: FilePacker) -> S
     if task.runtime is not RuntimeKind.DOCKER:
         return service
     mounts: list[Mount] = []
-    files, targets = list(task.files), tuple(one.target for one in task.mounts)
+    files, targets = list(task.files), tuple(mount.target for mount in task.mounts)
     for mount, place in _mounted(service, section):
         if not _is_of_project(mount, place):
             mounts.append(mount)

@@ -18,7 +18,7 @@ def with_profiles(
     """Return the options with the content of seccomp profiles in place of the files' names."""
     if "security_opt" not in options:
         return options
-    found = [_content(service, one, read) for one in options["security_opt"]]
+    found = [_content(service, option, read) for option in options["security_opt"]]
     return {**options, "security_opt": found}
 
 

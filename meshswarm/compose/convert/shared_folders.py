@@ -45,7 +45,7 @@ def kept_apart(stack: str, folders: Sequence[FolderUse], known: Container[str]) 
 
 def with_services(spec: StackSpec, change: Callable[[ServiceSpec], ServiceSpec]) -> StackSpec:
     """Return the stack with the change applied to its services, and to those of its jobs."""
-    jobs = tuple(evolve(one, service=change(one.service)) for one in spec.jobs)
+    jobs = tuple(evolve(job, service=change(job.service)) for job in spec.jobs)
     return evolve(spec, services=tuple(map(change, spec.services)), jobs=jobs)
 
 
@@ -64,11 +64,11 @@ def _around(path: str) -> Iterator[str]:
 
     Services that mount the whole project, as for development, rarely mean the folders in it.
     """
-    return (str(one) for one in PurePosixPath(path).parents if one.name not in ("", ".."))
+    return (str(parent) for parent in PurePosixPath(path).parents if parent.name not in ("", ".."))
 
 
 def _written(folders: Sequence[FolderUse]) -> dict[str, FolderUse]:
-    return {one.path: one for one in folders if one.is_written}
+    return {use.path: use for use in folders if use.is_written}
 
 
 def _part(
@@ -86,7 +86,9 @@ def _part(
         project_path=outer,
         content=whole.mounts[0].content if whole else "",
     )
-    return (mount,), tuple(evolve(one, target=target) for one in (whole.files if whole else ()))
+    return (mount,), tuple(
+        evolve(file_use, target=target) for file_use in (whole.files if whole else ())
+    )
 
 
 def replaced(
@@ -102,6 +104,8 @@ def replaced(
         return targets.index(one.target) if one.target in targets else -1
 
     task = service.task
-    mounts = sorted([*(one for one in task.mounts if one.target != target), *mounts], key=place)
-    files = sorted([*(one for one in task.files if one.target != target), *files], key=place)
+    mounts = sorted(
+        [*(mount for mount in task.mounts if mount.target != target), *mounts], key=place
+    )
+    files = sorted([*(use for use in task.files if use.target != target), *files], key=place)
     return evolve(service, task=evolve(task, mounts=tuple(mounts), files=tuple(files)))

@@ -174,7 +174,7 @@ def _service(stack: _Stack, key: str, section: Section, *, is_job: bool = False)
     )
     spec = with_image_updates(with_host_labels(with_autoscale(spec, own), own), own)
     _check_init_steps(section, spec)
-    secrets = next(one.names for one in stack.files if one.kind is FileKind.SECRET)
+    secrets = next(files.names for files in stack.files if files.kind is FileKind.SECRET)
     return with_usual_order(placeholders.with_labels(with_route(spec, own, secrets)), deploy)
 
 
@@ -201,7 +201,7 @@ def _replicas(section: Section, deploy: Section) -> int:
     scale: int | None = section.get("scale")
     if replicas is not None and scale is not None and replicas != scale:
         section.at("scale").fault(f"differs from `deploy.replicas`, which is {replicas}")
-    return next((one for one in (replicas, scale) if one is not None), 1)
+    return next((count for count in (replicas, scale) if count is not None), 1)
 
 
 def _check_mode(mode: Mode, deploy: Section, own: Section | None) -> None:

@@ -33,8 +33,8 @@ ATTRIBUTES: Rows = (
 
 def with_backups(stack: StackSpec, root: Section) -> StackSpec:
     """Return the stack with its services' labels, and a job for each volume with a backup."""
-    services = tuple(_labelled(one, root, "services") for one in stack.services)
-    jobs = (evolve(one, service=_labelled(one.service, root, "jobs")) for one in stack.jobs)
+    services = tuple(_labelled(service, root, "services") for service in stack.services)
+    jobs = (evolve(job, service=_labelled(job.service, root, "jobs")) for job in stack.jobs)
     return evolve(stack, services=services, jobs=(*jobs, *_jobs(root, stack)))
 
 
@@ -66,13 +66,13 @@ def _data_listed(backup: Section, key: str, spec: ServiceSpec, root: Section) ->
     for given in filter(None, backup.get(key) or ()):
         name = _name_of(given, volumes[given], spec.stack) if given in volumes else given
         names = {
-            path_of(one) or one.source
-            for one in spec.task.mounts
-            if one.source and name in (one.source, path_of(one), one.target)
+            path_of(mount) or mount.source
+            for mount in spec.task.mounts
+            if mount.source and name in (mount.source, path_of(mount), mount.target)
         }
         if key == "exclude" and not names:
             names = _folder_named(given, spec, volumes)
-        if not names or any("," in one for one in names):
+        if not names or any("," in name for name in names):
             backup.at(key).cannot_run(
                 f"`{given:.80}` is not a named volume of {spec.name}, or one of its mounted "
                 "absolute paths without a comma"
@@ -84,19 +84,21 @@ def _data_listed(backup: Section, key: str, spec: ServiceSpec, root: Section) ->
 def _folder_named(given: str, spec: ServiceSpec, volumes: Mapping[str, Section]) -> set[str]:
     """Return the entry for an unnamed volume, or for a folder inside some data of the service."""
     path, kinds = posixpath.normpath(given), (MountKind.VOLUME, MountKind.BIND)
-    mounts = [one for one in spec.task.mounts if one.kind in kinds]
-    if around := [one for one in mounts if is_within(path, one.target)]:
-        mount = max(around, key=lambda one: len(one.target))
+    mounts = [mount for mount in spec.task.mounts if mount.kind in kinds]
+    if around := [mount for mount in mounts if is_within(path, mount.target)]:
+        mount = max(around, key=lambda mount: len(mount.target))
         source = path_of(mount) or mount.source or f":{mount.target}"
         return {"/".join(filter(None, (source, mount.subpath, *below(mount.target, [path]))))}
     key, _, inner = path.partition("/")
     path = f"{_name_of(key, volumes[key], spec.stack)}/{inner}" if key in volumes else path
-    return {path for one in mounts if one.source and is_within(path, path_of(one) or one.source)}
+    return {
+        path for mount in mounts if mount.source and is_within(path, path_of(mount) or mount.source)
+    }
 
 
 def _jobs(root: Section, stack: StackSpec) -> Iterator[JobSpec]:
     volumes: Mapping[str, Section] = root.get("volumes", {})
-    taken = {one.name for one in stack.services} | {one.name for one in stack.jobs}
+    taken = {spec.name for spec in stack.services} | {spec.name for spec in stack.jobs}
     saved: set[str] = set()
     for key, volume in sorted(volumes.items()):
         if (backup := _backup_in(volume)) is None:
@@ -145,7 +147,7 @@ def _with_import(dump: BackupSpec, backup: Section, stack: StackSpec, root: Sect
         backup.at("restore").fault("must be a command that imports the dump of `before`")
     if "rebuilds" in backup.places and "restore" not in backup.places:
         backup.at("rebuilds").fault("says what `restore` fills, and there is no `restore`")
-    spec = next((one for one in stack.services if one.name == dump.service), None)
+    spec = next((service for service in stack.services if service.name == dump.service), None)
     if not restore or spec is None:
         return dump
     if "rebuilds" in backup.places:
@@ -164,8 +166,15 @@ def _with_import(dump: BackupSpec, backup: Section, stack: StackSpec, root: Sect
 
 def _written(spec: ServiceSpec) -> set[str]:
     """Return the volumes and paths of its node that the service writes to."""
-    mounts = (one for one in spec.task.mounts if one.kind is MountKind.VOLUME and not one.read_only)
-    return {*data_paths(spec), *(one.source for one in mounts if one.source and not is_shared(one))}
+    mounts = (
+        mount
+        for mount in spec.task.mounts
+        if mount.kind is MountKind.VOLUME and not mount.read_only
+    )
+    return {
+        *data_paths(spec),
+        *(mount.source for mount in mounts if mount.source and not is_shared(mount)),
+    }
 
 
 def _service(backup: Section, volume: str, stack: StackSpec) -> str | None:
@@ -173,7 +182,7 @@ def _service(backup: Section, volume: str, stack: StackSpec) -> str | None:
     users = {
         service.name.removeprefix(f"{stack.name}_"): service.name
         for service in stack.services
-        if not service.mode.is_job and any(one.source == volume for one in service.task.mounts)
+        if not service.mode.is_job and any(mount.source == volume for mount in service.task.mounts)
     }
     named: str | None = backup.get("service")
     if named is None and len(users) == 1:

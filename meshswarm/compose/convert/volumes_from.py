@@ -68,7 +68,9 @@ def with_shared(root: Section) -> Section:
 class _Sharing:
     def __init__(self, services: Mapping[str, Section], volumes: Mapping[str, Section]) -> None:
         self._services = services
-        self._containers = {one.get("container_name", key): key for key, one in services.items()}
+        self._containers = {
+            section.get("container_name", key): key for key, section in services.items()
+        }
         self._names: dict[tuple[str, str], str] = {}
         """The names of volumes without a name, by their service and target."""
         self.volumes = dict(volumes)

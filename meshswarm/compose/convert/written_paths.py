@@ -27,10 +27,10 @@ def with_made_paths(
         short = {mount.target for mount, place in section.get("volumes", ()) if place.is_text}
         short &= {mount.target for mount in spec.task.mounts if mount.read_only}
         mounts = tuple(
-            evolve(one, create_host_path=True)
-            if one.target in short and any(is_within(path_of(one), path) for path in written)
-            else one
-            for one in spec.task.mounts
+            evolve(mount, create_host_path=True)
+            if mount.target in short and any(is_within(path_of(mount), path) for path in written)
+            else mount
+            for mount in spec.task.mounts
         )
         return evolve(spec, task=evolve(spec.task, mounts=mounts))
 

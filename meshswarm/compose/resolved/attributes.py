@@ -186,10 +186,10 @@ def _depends_on(value: Plain) -> dict[str, Plain]:
 
 def _hosts(value: Plain) -> list[str]:
     if isinstance(value, dict):
-        found = [f"{name}={one}" for name, given in value.items() for one in texts(given)]
+        found = [f"{name}={text}" for name, given in value.items() for text in texts(given)]
     else:
-        found = [one if "=" in one else one.replace(":", "=", 1) for one in value]
-    return sorted(one.replace("=[", "=").removesuffix("]") for one in found)
+        found = [item if "=" in item else item.replace(":", "=", 1) for item in value]
+    return sorted(path.replace("=[", "=").removesuffix("]") for path in found)
 
 
 def _test(value: Plain) -> list[str]:
@@ -215,7 +215,7 @@ def _count(value: Plain) -> int:
 
 
 def _gpus(value: Plain) -> list[dict[str, Plain]]:
-    return [{"count": -1}] if isinstance(value, str) else [_device_request(one) for one in value]
+    return [{"count": -1}] if isinstance(value, str) else [_device_request(item) for item in value]
 
 
 def _pull_policy(value: Plain) -> str:
@@ -228,7 +228,7 @@ def _pull_policy(value: Plain) -> str:
 def _triggers(value: Plain) -> dict[str, Plain]:
     found = dict(value)
     if "schedule" in found:
-        entries = [{"cron": one} if isinstance(one, str) else one for one in found["schedule"]]
+        entries = [{"cron": item} if isinstance(item, str) else item for item in found["schedule"]]
         found["schedule"] = entries
     return found
 

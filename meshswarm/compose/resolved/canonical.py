@@ -57,7 +57,7 @@ def _with_capitals(service: dict[str, Plain]) -> dict[str, Plain]:
     found = dict(service)
     if "blkio_config" in service:
         found["blkio_config"] = {
-            key: [{name.capitalize(): one for name, one in item.items()} for item in value]
+            key: [{name.capitalize(): inner for name, inner in item.items()} for item in value]
             if isinstance(value, list)
             else value
             for key, value in service["blkio_config"].items()
@@ -73,9 +73,9 @@ def with_doubled_dollars(value: object) -> Any:
         case str():
             return value.replace("$", "$$")
         case list():
-            return [with_doubled_dollars(one) for one in value]
+            return [with_doubled_dollars(item) for item in value]
         case dict():
-            return {key: with_doubled_dollars(one) for key, one in value.items()}
+            return {key: with_doubled_dollars(item) for key, item in value.items()}
         case _:
             return value
 
@@ -162,14 +162,14 @@ class _Resolver:
     def _init_steps(self, service: yaml_source.Node, steps: yaml_source.Node) -> list[Plain]:
         """Return the `pre_start` containers, each with what it takes over from its service."""
         assert isinstance(service, yaml_source.Mapping), "it has this attribute"
-        taken = tuple(one for one in service.entries if one.key in _TAKEN_OVER)
+        taken = tuple(entry for entry in service.entries if entry.key in _TAKEN_OVER)
         start = evolve(service, entries=taken)
         outer: dict[str, str | None] = {}
         for entry in service.entries:
             if entry.key == "environment":
                 outer = self._attribute(entry) or {}
         given = getattr(steps, "items", ())
-        return [self._init_step(merging.merged(start, one, "services.*"), outer) for one in given]
+        return [self._init_step(merging.merged(start, name, "services.*"), outer) for name in given]
 
     def _init_step(
         self, node: yaml_source.Node, environment: dict[str, str | None]
@@ -239,7 +239,7 @@ class _Resolver:
         if key == "volumes":
             return [volume(_plain(item), self._start(item), self._home) for item in items]
         if key == "label_file":
-            return [values.absolute(self._start(one), _plain(one), self._home) for one in items]
+            return [values.absolute(self._start(item), _plain(item), self._home) for item in items]
         found = []
         for item in items:
             file = _plain(item)
@@ -258,13 +258,15 @@ class _Resolver:
         shapes = {
             **BUILD,
             "args": self._arguments,
-            "additional_contexts": lambda one: {k: locate(v) for k, v in values.pairs(one).items()},
+            "additional_contexts": lambda mapping: {
+                k: locate(v) for k, v in values.pairs(mapping).items()
+            },
         }
         return dict(values.fields(shapes)(found))
 
     def _arguments(self, value: Plain) -> dict[str, str]:
         """Return the variables of a build. Those that nobody sets are left out."""
-        return {key: one for key, one in self._environment(value).items() if one is not None}
+        return {key: text for key, text in self._environment(value).items() if text is not None}
 
     def _develop(self, node: yaml_source.Node) -> dict[str, Plain]:
         start = self._start(node)
@@ -293,7 +295,7 @@ def _waits(service: Mapping[str, Plain]) -> dict[str, Plain]:
     found = dict(service.get("depends_on", {}))
     shared = [service.get(key) or "" for key in ("network_mode", "ipc", "pid", "uts", "cgroup")]
     others = [link.partition(":")[0] for link in service.get("links", ())]
-    others += [one.removeprefix("service:") for one in shared if one.startswith("service:")]
+    others += [mode.removeprefix("service:") for mode in shared if mode.startswith("service:")]
     for name in others:
         found.setdefault(name, {"condition": _STARTED, "restart": True, "required": True})
     for volumes in service.get("volumes_from", ()):
@@ -315,10 +317,10 @@ def _used(kind: str, services: Mapping[str, Mapping[str, Plain]]) -> set[str]:
         if kind == "networks":
             found |= set(given)
         elif kind == "volumes":
-            found |= {one.get("source", "") for one in given if one["type"] == "volume"}
+            found |= {name.get("source", "") for name in given if name["type"] == "volume"}
         else:
             of_build = service.get("build", {}).get(kind, ())
-            found |= {one["source"] for one in (*given, *of_build)}
+            found |= {use["source"] for use in (*given, *of_build)}
         match kind, service.get("x-meshswarm"):
             case "secrets", {"http": {"tls": {"certificate": str() as chain, "key": str() as key}}}:
                 found |= {chain, key}

@@ -29,22 +29,22 @@ def fields(shapes: Mapping[str, Resolve], *, kept: Collection[str] = ()) -> Reso
 
     def read(value: Plain) -> Plain:
         found = {
-            key: shapes[key](one) if key in shapes and one is not None else one
-            for key, one in value.items()
+            key: shapes[key](item) if key in shapes and item is not None else item
+            for key, item in value.items()
         }
-        return {key: one for key, one in found.items() if one or key in kept}
+        return {key: info for key, info in found.items() if info or key in kept}
 
     return read
 
 
 def each(shape: Resolve) -> Resolve:
     """Return a function that resolves the items of a list."""
-    return lambda value: [shape(one) for one in value]
+    return lambda value: [shape(item) for item in value]
 
 
 def each_named(shape: Resolve) -> Resolve:
     """Return a function that resolves the values of a mapping whose keys are names."""
-    return lambda value: {key: shape(one) for key, one in value.items()}
+    return lambda value: {key: shape(item) for key, item in value.items()}
 
 
 def text(value: Plain) -> str:
@@ -56,7 +56,7 @@ def texts(value: Plain) -> list[str]:
     """Return a single value or a list as a list of strings."""
     if value == "":
         return []
-    return [text(one) for one in value] if isinstance(value, list) else [text(value)]
+    return [text(item) for item in value] if isinstance(value, list) else [text(value)]
 
 
 def once(value: Plain) -> list[str]:
@@ -66,13 +66,13 @@ def once(value: Plain) -> list[str]:
 
 def texts_by_name(value: Plain) -> dict[str, str]:
     """Return a mapping of single values as a mapping of strings."""
-    return {key: text(one) for key, one in value.items()}
+    return {key: text(item) for key, item in value.items()}
 
 
 def words(value: Plain) -> list[str]:
     """Return a command as a list of words."""
     if not isinstance(value, str):
-        return [text(one) for one in value]
+        return [text(item) for item in value]
     try:
         return list(parse_text.words(value))
     except Unfit:
@@ -82,8 +82,8 @@ def words(value: Plain) -> list[str]:
 def optional_pairs(value: Plain) -> dict[str, str | None]:
     """Return `KEY=VALUE` strings or a mapping as a mapping, with None for a key without a value."""
     if isinstance(value, dict):
-        return {key: None if one is None else text(one) for key, one in value.items()}
-    parts = (text(one).partition("=") for one in value)
+        return {key: None if item is None else text(item) for key, item in value.items()}
+    parts = (text(item).partition("=") for item in value)
     return {key: given if sign else None for key, sign, given in parts}
 
 
@@ -114,7 +114,9 @@ def number(value: Plain) -> int | float:
         return int(exact)
     (kept,) = struct.unpack("f", struct.pack("f", exact))
     shortest = (float(f"{kept:.{digits}g}") for digits in range(1, 10))
-    return next((one for one in shortest if struct.pack("f", one) == struct.pack("f", kept)), exact)
+    return next(
+        (number for number in shortest if struct.pack("f", number) == struct.pack("f", kept)), exact
+    )
 
 
 def size(value: Plain) -> str:
@@ -163,8 +165,8 @@ def unchanged(value: Plain) -> Plain:
         case float():
             return int(value) if value.is_integer() else value
         case list():
-            return [unchanged(one) for one in value]
+            return [unchanged(item) for item in value]
         case dict():
-            return {key: unchanged(one) for key, one in value.items()}
+            return {key: unchanged(item) for key, item in value.items()}
         case _:
             return value

@@ -230,7 +230,7 @@ class Assembler:
         if value is None or _is_null(value):
             return []
         items = value.items if isinstance(value, yaml_source.Sequence) else (value,)
-        return [self._text(one, f"include.{key}") for one in items]
+        return [self._text(other, f"include.{key}") for other in items]
 
     def _text(self, node: Node, path: str) -> str:
         if not isinstance(node, yaml_source.Scalar) or not isinstance(node.value, str):
@@ -275,7 +275,9 @@ class Assembler:
             start = extends.origin.directory or self._directory
             file = posixpath.normpath(posixpath.join(start, self._text(other, path)))
             services = self._services_in(file, other, variables)
-        base = next((one for one in services.entries if one.key == wanted), None)
+        base = next(
+            (other_entry for other_entry in services.entries if other_entry.key == wanted), None
+        )
         if base is None:
             where = f"`{self._text(other, path)}`" if other else "this file"
             raise self._stop(extends, f"there is no service `{wanted:.80}` in {where}", path)
@@ -336,7 +338,7 @@ def _without_word(service: Node, key: str) -> Node:
 
 def _with(mapping: yaml_source.Mapping, entry: Entry) -> yaml_source.Mapping:
     """Return the mapping with this entry, which replaces an entry with the same key."""
-    entries = {one.key: one for one in mapping.entries}
+    entries = {other.key: other for other in mapping.entries}
     entries[entry.key] = entry
     return _of(mapping, tuple(entries.values()))
 

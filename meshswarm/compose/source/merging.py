@@ -94,7 +94,7 @@ def _without_reset_items(node: Node) -> Node:
     """Return a list without its `!reset` items. As in Compose, they leave an earlier file alone."""
     if not isinstance(node, List):
         return node
-    return evolve(node, items=tuple(one for one in node.items if one.change is not Change.RESET))
+    return evolve(node, items=tuple(item for item in node.items if item.change is not Change.RESET))
 
 
 def _mappings(base: Mapping, over: Mapping, pattern: str) -> Mapping:
@@ -123,7 +123,7 @@ def without_marks(node: Node) -> Node:
         node = evolve(node, change=Change.MERGE)
     match node:
         case List(items=items):
-            kept = tuple(without_marks(one) for one in items if one.change is not Change.RESET)
+            kept = tuple(without_marks(item) for item in items if item.change is not Change.RESET)
             return node if is_same(kept, items) else evolve(node, items=kept)
         case Mapping(entries=entries):
             left = (entry for entry in entries if entry.value.change is not Change.RESET)
@@ -353,8 +353,10 @@ def _after_resets(base: Node, over: Node) -> tuple[Node, Node]:
         return base, over
     gone = {entry.key for entry in over.entries if entry.value.change is Change.RESET}
     if isinstance(base, Mapping) and not base.was_list:
-        base = evolve(base, entries=tuple(one for one in base.entries if one.key not in gone))
-    return base, evolve(over, entries=tuple(one for one in over.entries if one.key not in gone))
+        base = evolve(base, entries=tuple(entry for entry in base.entries if entry.key not in gone))
+    return base, evolve(
+        over, entries=tuple(entry for entry in over.entries if entry.key not in gone)
+    )
 
 
 def _gpus(base: Node, over: Node, pattern: str) -> Node:

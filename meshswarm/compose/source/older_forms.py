@@ -36,16 +36,16 @@ def _in_small_letters(node: yaml_source.Node, *way: str) -> yaml_source.Node:
     """Return the value with small letters in all keys below this way."""
     match node:
         case yaml_source.Sequence(items=items):
-            return evolve(node, items=tuple(_in_small_letters(one, *way) for one in items))
+            return evolve(node, items=tuple(_in_small_letters(item, *way) for item in items))
         case yaml_source.Mapping(entries=entries):
             below = way[1:]
             changed = (
-                yaml_source.with_value(one, _in_small_letters(one.value, *below))
-                if not way or way[0] in ("*", one.key)
-                else one
-                for one in entries
+                yaml_source.with_value(entry, _in_small_letters(entry.value, *below))
+                if not way or way[0] in ("*", entry.key)
+                else entry
+                for entry in entries
             )
-            kept = changed if way else (evolve(one, key=one.key.lower()) for one in changed)
+            kept = changed if way else (evolve(entry, key=entry.key.lower()) for entry in changed)
             return evolve(node, entries=tuple(kept))
         case _:
             return node

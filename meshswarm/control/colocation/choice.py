@@ -46,7 +46,9 @@ def _node_in_use(
     ]
     counts = Counter(node_id for node_id, _ in staying)
     running = Counter(node_id for node_id, runs in staying if runs)
-    return min(counts, key=lambda one: (-running[one], -counts[one], one), default=None)
+    return min(
+        counts, key=lambda node_id: (-running[node_id], -counts[node_id], node_id), default=None
+    )
 
 
 def _keeps_tasks(node: Node) -> bool:
@@ -63,11 +65,13 @@ def first_node(state: PassState, group: ColocatedGroup, liked: Collection[NodeId
     ready = [node for node in state.candidates(group.members[0].task) if node.id in common]
     rows = (state.view.held_volumes.get(f"{name}.1") for name in group.names)
     liked = {*liked, *(row.node_id for row in rows if row is not None and row.node_id)}
-    times = (one for name in group.names for one in rejections(state.view, name).items())
+    times = (pair for name in group.names for pair in rejections(state.view, name).items())
     rejected = dict(sorted(times))  # the latest time of each node
     unit = Unit(
         tasks=tuple(
-            (one.name, one.task) for one in group.members for _ in range(one.replicas or 1)
+            (member.name, member.task)
+            for member in group.members
+            for _ in range(member.replicas or 1)
         ),
         slots=frozenset((name, ANY_SLOT) for name in group.names),
     )

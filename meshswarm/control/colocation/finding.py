@@ -55,12 +55,12 @@ class ColocatedGroup:
     @cached_property
     def names(self) -> tuple[str, ...]:
         """The names of the members, sorted."""
-        return tuple(one.name for one in self.members)
+        return tuple(member.name for member in self.members)
 
     @cached_property
     def is_of_host(self) -> bool:
         """Whether some members meet at a path, network or address of their host."""
-        return any(one.is_of_host for one in self.colocations)
+        return any(colocation.is_of_host for colocation in self.colocations)
 
     def reasons(self, name: str | None = None) -> str:
         """Return why the group, or one member, is co-located, as a part of a sentence."""
@@ -82,7 +82,7 @@ def groups_of(specs: Iterable[ServiceSpec], spanning: Collection[str] = ()) -> l
     Global services are in no group, since they run beside every task anyway.
     """
     everyone = sorted(specs, key=attrgetter("name"))
-    able = [one for one in everyone if _can_be_colocated(one)]
+    able = [spec for spec in everyone if _can_be_colocated(spec)]
     by_stack = sorted(able, key=_stack_of)
     stacks = [list(some) for _, some in groupby(by_stack, key=_stack_of)]
     colocations = [*_by_networks(able, {*spanning, *_defined_networks(everyone)})]
@@ -92,25 +92,25 @@ def groups_of(specs: Iterable[ServiceSpec], spanning: Collection[str] = ()) -> l
         for colocation in (*_by_paths(stack), *_by_host_network(stack))
     ]
     colocations += [colocation for stack in stacks for colocation in _by_joint_data(stack)]
-    if not colocations and not any(one.standby for one in able):
+    if not colocations and not any(spec.standby for spec in able):
         return []
     # The scheduler has rules of its own for these pairs. They join a group so that both agree.
     further = [colocation for stack in stacks for colocation in _by_other_rules(stack)]
-    by_name = {one.name: one for one in able}
+    by_name = {spec.name: spec for spec in able}
     found = (
         ColocatedGroup(
             members=tuple(by_name[name] for name in sorted(names)), colocations=tuple(own)
         )
         for names, own in _connected([*colocations, *further])
     )
-    return [one for one in found if one.is_of_host or _follows_takeovers(one.members)]
+    return [group for group in found if group.is_of_host or _follows_takeovers(group.members)]
 
 
 def _follows_takeovers(specs: Sequence[ServiceSpec]) -> bool:
     """Return whether a takeover must take the target of an affinity along to its node."""
-    needed = {name for one in specs for name in partners_of(one)}
-    askers = [one for one in specs if one.standby]
-    is_pulled = any(one.name in needed and not one.standby for one in specs)
+    needed = {name for spec in specs for name in partners_of(spec)}
+    askers = [spec for spec in specs if spec.standby]
+    is_pulled = any(spec.name in needed and not spec.standby for spec in specs)
     return is_pulled and bool(askers) and all(map(_is_single, askers))
 
 
@@ -168,7 +168,7 @@ def units_of(
 
 def slots_in(spec: ServiceSpec) -> range:
     """Return the slots that differ in their mounts. A service without replicas keeps its first."""
-    differ = any("{{" in (one.source or "") for one in spec.task.mounts)
+    differ = any("{{" in (mount.source or "") for mount in spec.task.mounts)
     return range(1, 1 + max(1, min(most_replicas(spec), MAX_VOLUME_GROUPS) if differ else 1))
 
 
@@ -217,7 +217,7 @@ def _by_paths(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
                 for folder in _folders_of(path):
                     below.setdefault(folder, set()).add(spec.name)
     for path in sorted({path for spec in stack for path in data_paths(spec)}):
-        around = (at.get(one, ()) for one in _folders_of(path) if not is_of_host(one))
+        around = (at.get(folder, ()) for folder in _folders_of(path) if not is_of_host(folder))
         names = below[path].union(*around)
         if len(names) > 1 and "{{" not in path:
             yield Colocation(services=tuple(sorted(names)), reason=f"share the path {path}")
@@ -235,12 +235,12 @@ def _by_host_network(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
 
     A service with several replicas was written for several hosts, so it is left out.
     """
-    single = [one for one in stack if _is_single(one)]
-    inside = [one.name for one in single if _has_host_network(one)]
-    ports = [(one.name, port) for one in single for port in one.task.ports]
+    single = [spec for spec in stack if _is_single(spec)]
+    inside = [spec.name for spec in single if _has_host_network(spec)]
+    ports = [(spec.name, port) for spec in single for port in spec.task.ports]
     listening = [name for name, port in ports if port.published and not port.is_ingress]
     calling = [
-        one.name for one in single if "host-gateway" in str(one.task.options.get("extra_hosts"))
+        spec.name for spec in single if "host-gateway" in str(spec.task.options.get("extra_hosts"))
     ]
     if len(inside) > 1:
         yield Colocation(services=tuple(inside), reason="meet in the host's network")
@@ -251,7 +251,7 @@ def _by_host_network(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
 
 def _by_joint_data(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
     """Yield the `Colocation` of the services whose volumes are copied as one state."""
-    names = tuple(one.name for one in stack if one.standby and one.standby.is_joint)
+    names = tuple(spec.name for spec in stack if spec.standby and spec.standby.is_joint)
     if len(names) > 1:
         yield Colocation(services=names, reason="have their data copied at one moment")
 
@@ -263,7 +263,10 @@ def _has_host_network(spec: ServiceSpec) -> bool:
 
 def _by_other_rules(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
     """Yield a `Colocation` for each shared namespace, required affinity and named volume."""
-    names, single = {one.name for one in stack}, {one.name for one in stack if _is_single(one)}
+    names, single = (
+        {service.name for service in stack},
+        {service.name for service in stack if _is_single(service)},
+    )
     volumes: dict[str, dict[str, None]] = {}
     colocation = partial(Colocation, is_of_host=False)
     for spec in stack:
@@ -284,8 +287,8 @@ def partners_of(spec: ServiceSpec) -> list[str]:
 
 
 def _local_volumes(spec: ServiceSpec) -> list[str]:
-    mounts = (one for one in spec.task.mounts if one.kind is MountKind.VOLUME)
-    return [one.source for one in mounts if one.source and not is_shared(one)]
+    mounts = (mount for mount in spec.task.mounts if mount.kind is MountKind.VOLUME)
+    return [mount.source for mount in mounts if mount.source and not is_shared(mount)]
 
 
 def _is_single(spec: ServiceSpec) -> bool:
@@ -311,4 +314,4 @@ def _connected(colocations: Sequence[Colocation]) -> list[tuple[set[str], list[C
     for colocation in colocations:
         names = sets[colocation.services[0]]
         found.setdefault(id(names), (names, []))[1].append(colocation)
-    return sorted(found.values(), key=lambda one: min(one[0]))
+    return sorted(found.values(), key=lambda info: min(info[0]))

@@ -56,8 +56,12 @@ def _kept[T](
 
 def specs_in(view: View) -> list[ServiceSpec]:
     """Return the specs of all services and jobs. A job stands for its runs."""
-    services = (one for one in view.services.values() if owner_of(view, one) == one.spec.name)
-    lasting = (one.spec for one in services if not one.spec.task.is_one_off)
+    services = (
+        service
+        for service in view.services.values()
+        if owner_of(view, service) == service.spec.name
+    )
+    lasting = (service.spec for service in services if not service.spec.task.is_one_off)
     return [*lasting, *(job.spec.service for job in view.jobs.values())]
 
 
@@ -80,7 +84,7 @@ def common_nodes(view: View, group: ColocatedGroup) -> frozenset[NodeId]:
     """Return the nodes that suit all members, ignoring members that no node suits."""
 
     def compute() -> frozenset[NodeId]:
-        checks = filter(None, (suits(one.task) for one in group.members))
+        checks = filter(None, (suits(member.task) for member in group.members))
         each = ({node.id for node in view.servers() if check(node)} for check in checks)
         return frozenset(view.nodes).intersection(*filter(None, each))
 
@@ -89,7 +93,7 @@ def common_nodes(view: View, group: ColocatedGroup) -> frozenset[NodeId]:
 
 def suits_all(group: ColocatedGroup) -> Callable[[Node], bool]:
     """Return a function that tells whether a node meets the constraints of all members."""
-    checks = [check for one in group.members if (check := suits(one.task)) is not None]
+    checks = [check for member in group.members if (check := suits(member.task)) is not None]
     return lambda node: all(check(node) for check in checks)
 
 
@@ -99,7 +103,9 @@ def obstacle(group: ColocatedGroup, nodes: Iterable[Node]) -> str:
         return conflict
     if any(map(suits_all(group), nodes)):
         return ""
-    rules = (f"{one.name}: {rule}" for one in group.members for rule in one.task.constraints)
+    rules = (
+        f"{member.name}: {rule}" for member in group.members for rule in member.task.constraints
+    )
     named = "; ".join(rules)
     return "no node suits all of them" + (f" ({named})" if named else "")
 
@@ -110,7 +116,9 @@ def _conflict(group: ColocatedGroup) -> str:
 
 
 def _conflicts(group: ColocatedGroup) -> Iterator[str]:
-    lasting = [one for one in group.members if most_replicas(one) and not one.mode.is_job]
+    lasting = [
+        member for member in group.members if most_replicas(member) and not member.mode.is_job
+    ]
     names, ports = set(group.names), PortUsers(lasting)
     for spec in group.members:
         placement, most = spec.task.placement, most_replicas(spec)
@@ -124,7 +132,7 @@ def _conflicts(group: ColocatedGroup) -> Iterator[str]:
         for port in fixed_ports(spec.task):
             if most_replicas(spec) > 1:
                 yield f"each replica of {spec.name} needs port {port.published} of its host"
-            for other in (one for one, _ in ports.of(port) if one is not spec):
+            for other in (service for service, _ in ports.of(port) if service is not spec):
                 yield f"{spec.name} and {other.name} both need port {port.published} of their host"
 
 
@@ -165,8 +173,12 @@ def _unnamed_of(view: View, group: ColocatedGroup) -> dict[NodeId, list[str]]:
 
 
 def _data_names(spec: ServiceSpec) -> set[str]:
-    volumes = (one for one in spec.task.mounts if one.kind is MountKind.VOLUME)
-    names = [one.source for one in volumes if one.source and not (one.external or is_shared(one))]
+    volumes = (mount for mount in spec.task.mounts if mount.kind is MountKind.VOLUME)
+    names = [
+        mount.source
+        for mount in volumes
+        if mount.source and not (mount.external or is_shared(mount))
+    ]
     names += data_paths(spec) if spec.on_lost_node is LostNode.WAIT else ()
     return {name_for(name, spec.name, "1") for name in names}
 
@@ -181,7 +193,9 @@ def tasks_named(view: View, name: str) -> Iterator[Task]:
     """Yield all tasks of the service, or of the runs of the job, with this name."""
     job, service_id = view.job_named(name), view.service_ids.get(name)
     ids = view.runs_by_job.get(job.id, ()) if job else [service_id] if service_id else ()
-    yield from (view.tasks[one] for own in ids for one in view.tasks_by_service.get(own, ()))
+    yield from (
+        view.tasks[task_id] for own in ids for task_id in view.tasks_by_service.get(own, ())
+    )
 
 
 def rejections(view: View, name: str) -> dict[NodeId, int]:
@@ -211,9 +225,9 @@ def _has_its_networks_now(view: View, rejected: Task, node_id: NodeId) -> bool:
     """Return whether other tasks have since started on the node in all networks of the task."""
     if rejected.status.reason is not Reason.NETWORK_FAILED:
         return False
-    rows = (view.tasks[one] for one in view.tasks_by_node.get(node_id, ()))
-    later = (one for one in rows if (one.status.started_at_ms or 0) > rejected.status.since_ms)
-    there = {use.name for one in later for use in view.spec_of(one).task.networks}
+    rows = (view.tasks[task_id] for task_id in view.tasks_by_node.get(node_id, ()))
+    later = (task for task in rows if (task.status.started_at_ms or 0) > rejected.status.since_ms)
+    there = {use.name for task in later for use in view.spec_of(task).task.networks}
     return all(use.name in there for use in view.spec_of(rejected).task.networks)
 
 
@@ -225,7 +239,7 @@ def _meeting_point(view: View, group: ColocatedGroup) -> NodeId | None:
             return None
         running = (t for t in tasks_in(view, group) if t.is_live and t.is_healthy and not t.leaves)
         counts = Counter(t.node_id for t in running if t.node_id and _is_open(view, t.node_id))
-        return min(counts, key=lambda one: (-counts[one], one), default=None)
+        return min(counts, key=lambda node_id: (-counts[node_id], node_id), default=None)
 
     return _kept(group, "meeting point", (view.tasks, view.nodes), compute)
 
@@ -277,6 +291,6 @@ def is_apart(view: View, task: Task) -> bool:
 
 def company_in_words(group: ColocatedGroup, name: str) -> str:
     """Return with which services a member runs on one node and why, as a part of a sentence."""
-    others = [one for one in group.names[:4] if one != name]
+    others = [other for other in group.names[:4] if other != name]
     more = f" and {len(group.names) - 4} more" if len(group.names) > 4 else ""
     return f"runs with {', '.join(others[:3])}{more}, since they {group.reasons(name)}"

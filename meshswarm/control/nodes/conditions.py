@@ -37,7 +37,7 @@ def judge_conditions(state: PassState) -> None:
         return
     up = [node for node in state.view.sorted_nodes() if node.state is not NodeState.DOWN]
     for node, found in zip(up, conditions_of(up), strict=True):
-        conditions = tuple(one for one in found if _matters(state.view, node, one))
+        conditions = tuple(path for path in found if _matters(state.view, node, path))
         if conditions != node.conditions:
             state.do(SetConditions(node_id=node.id, conditions=conditions))
 
@@ -48,7 +48,7 @@ def _matters(view: View, node: Node, condition: NodeCondition) -> bool:
         RuntimeKind.PROCESS,
     ):
         return True
-    runtimes = (one.spec.task.runtime for one in view.services.values())
+    runtimes = (service.spec.task.runtime for service in view.services.values())
     return bool(view.volume_sets) or RuntimeKind.DOCKER in runtimes
 
 
@@ -57,9 +57,11 @@ def conditions_of(nodes: Sequence[Node]) -> list[tuple[NodeCondition, ...]]:
     wired = [node for node in nodes if node.is_wired and not node.restart_ms]
     witnesses = [node for node in nodes if node.is_witness]
     observers = wired + witnesses[:1] if len(wired) == LEAST_OBSERVERS else wired
-    unreached = Counter(one for node in observers for one in node.symptoms.unreached)
+    unreached = Counter(node_id for node in observers for node_id in node.symptoms.unreached)
     troubled = Counter(
-        one for node in observers for one in {*node.symptoms.unreached, *node.symptoms.lossy}
+        node_id
+        for node in observers
+        for node_id in {*node.symptoms.unreached, *node.symptoms.lossy}
     )
     needed = max(LEAST_OBSERVERS, (len(wired) - 1) // 2 + 1)
 
@@ -70,11 +72,11 @@ def conditions_of(nodes: Sequence[Node]) -> list[tuple[NodeCondition, ...]]:
 
     found = [own(node) for node in nodes]
     of_servers = [some for node, some in zip(nodes, found, strict=True) if not node.is_witness]
-    kinds = Counter(kind for some in of_servers for kind in {one.kind for one in some})
+    kinds = Counter(kind for some in of_servers for kind in {node.kind for node in some})
     servers = len(of_servers)
     everyone = dict.fromkeys((ConditionKind.OVERLAY, ConditionKind.LINK), len(wired) or servers)
     shared = {kind for kind, count in kinds.items() if count >= everyone.get(kind, servers)}
-    return [tuple(evolve(one, is_shared=one.kind in shared) for one in some) for some in found]
+    return [tuple(evolve(node, is_shared=node.kind in shared) for node in some) for some in found]
 
 
 def has_sound_place(state: PassState, spec: TaskSpec, name: str) -> bool:

@@ -40,7 +40,7 @@ def _event(node: Node, state: NodeState) -> str:
     """Return the event's name for the node's new state; empty if it is not worth recording."""
     if state is NodeState.SUSPECT:
         return (SHUT_DOWN if node.is_shutting_down else RESTARTING) if node.restart_ms else ""
-    names = (one.event for one in reversed(node.events))
+    names = (event.event for event in reversed(node.events))
     last = next(
         (name for name in names if name not in (DISK_LOW, DISK_OK, UNHEALTHY_EVENT, WELL)), ""
     )

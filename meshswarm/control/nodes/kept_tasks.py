@@ -34,7 +34,7 @@ def is_kept(view: View, task: Task) -> bool:
     volumes = held_by(view, task)
     if (row := group_among(view, volumes, (node_id,))) is not None:
         return bool(prospect_of(view, row).command)
-    return bool(volumes) and not any(transfer_using(view, node_id, one) for one in volumes)
+    return bool(volumes) and not any(transfer_using(view, node_id, volume) for volume in volumes)
 
 
 def way_off(view: View, task: Task) -> str:
@@ -54,10 +54,10 @@ def why_node_stays(view: View, node_id: NodeId) -> list[str]:
     kept = (task for task in view.tasks_on(node_id) if is_kept(view, task))
     kept = (task for task in kept if not group_among(view, held_by(view, task), (node_id,)))
     groups = groups_keeping(view, node_id, prospect_of)
-    return [str(one) for one in groups if one.command][:MOST_NAMED] + [
+    return [str(group) for group in groups if group.command][:MOST_NAMED] + [
         f"{name_of(view, node_id)} stays as long as {task.service_name}.{task.slot} has its "
         f"volumes there; {way_off(view, task)}"
-        for task in sorted(kept, key=lambda one: (one.service_name, one.slot))[:MOST_NAMED]
+        for task in sorted(kept, key=lambda task: (task.service_name, task.slot))[:MOST_NAMED]
     ]
 
 

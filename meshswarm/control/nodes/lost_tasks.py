@@ -147,7 +147,7 @@ class _Places:
         self._reachable: dict[ServiceId, frozenset[int]] = {}
         self._refusals: dict[tuple[ServiceId, int], str] = {}
         services = state.view.services.values()
-        self._least = min((priority_of(state.view, one) for one in services), default=0)
+        self._least = min((priority_of(state.view, service) for service in services), default=0)
 
     def must_go(self, task: Task) -> bool:
         """Return whether to give up the task even if nothing replaces it."""

@@ -67,19 +67,27 @@ def storm_of(silences: Sequence[Silence], policy: LivenessPolicy, now_ms: int) -
     each such verdict could end the outage for the others. A node that answers counts as up, even if
     its row does not say so yet.
     """
-    silences = [one for one in silences if not one.is_restart]
-    quiet = [one for one in silences if one.is_long and one.node.state is not NodeState.DOWN]
+    silences = [silence for silence in silences if not silence.is_restart]
+    quiet = [
+        silence
+        for silence in silences
+        if silence.is_long and silence.node.state is not NodeState.DOWN
+    ]
     if not quiet:
         return None
-    gone = [one for one in silences if one.node.state is NodeState.DOWN and not one.is_over]
-    let_go = [one for one in gone if is_held(one.node)]
+    gone = [
+        silence
+        for silence in silences
+        if silence.node.state is NodeState.DOWN and not silence.is_over
+    ]
+    let_go = [node for node in gone if is_held(node.node)]
     silent, total = len(quiet) + len(let_go), len(silences) - len(gone) + len(let_go)
     if silent < policy.storm_nodes or 100 * silent <= policy.storm_percent * total:
         return None
-    latest_ms = max((one.node.since_ms for one in let_go), default=0)
+    latest_ms = max((node.node.since_ms for node in let_go), default=0)
     # Only a node that would be down without the guard can be released.
-    held = [one for one in quiet if one.ms >= one.borne_ms]
-    first = min(held, key=lambda one: (-one.ms, one.node.name), default=None)
+    held = [node for node in quiet if node.ms >= node.borne_ms]
+    first = min(held, key=lambda key: (-key.ms, key.node.name), default=None)
     if first is None:
         return Storm(silent=silent, total=total, released=None, next_at_ms=None)
     next_at_ms = max(latest_ms + policy.storm_pause_ms, now_ms + policy.storm_after_ms - first.ms)
@@ -98,7 +106,7 @@ def latest_return_ms(silences: Sequence[Silence], now_ms: int) -> int:
     After a network failure nodes do not return at one instant, and the first of them may end the
     mass outage. The others then get some time to be heard.
     """
-    answering = [one.node for one in silences if one.is_over]
+    answering = [silence.node for silence in silences if silence.is_over]
     up = (NodeState.READY, NodeState.UNSTABLE)
     return max((n.since_ms if n.state in up else now_ms for n in answering), default=0)
 

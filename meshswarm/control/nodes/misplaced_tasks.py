@@ -40,7 +40,9 @@ def move_misfits(state: PassState, changed: frozenset[Key] | None) -> None:
 def mark_misfits_on(state: PassState, nodes: Iterable[str]) -> None:
     """Mark the tasks on these nodes that the node itself does not suit."""
     view = state.view
-    ids = (one for node in sorted(nodes) for one in view.tasks_by_node.get(NodeId(node), ()))
+    ids = (
+        task_id for node in sorted(nodes) for task_id in view.tasks_by_node.get(NodeId(node), ())
+    )
     if found := _misfits(view, (view.tasks[task_id] for task_id in ids)):
         state.do(MoveTasks(task_ids=tuple(sorted(found))))
 

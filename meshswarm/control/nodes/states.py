@@ -222,7 +222,9 @@ def forgettable(view: View, after_ms: int, now_ms: int) -> Iterator[Node]:
 def _is_needed(view: View, node_id: NodeId) -> bool:
     if any(task.is_live for task in view.tasks_on(node_id)) or any(groups_keeping(view, node_id)):
         return True
-    if any(one.node_id == node_id for pool in view.node_pools.values() for one in pool.state.nodes):
+    if any(
+        node.node_id == node_id for pool in view.node_pools.values() for node in pool.state.nodes
+    ):
         return True
     return any(
         held.service in view.service_ids or held.service in view.job_ids

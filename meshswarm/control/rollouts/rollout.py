@@ -118,7 +118,9 @@ def spend_turns(state: PassState, service: Service, turns: int) -> None:
 def _reject(state: PassState, service: Service, rollout: Rollout, slots: Sequence[Slot]) -> None:
     """Give up a rollout whose tasks fail requests, and stop those beside a healthy old task."""
     for slot in slots:
-        has_old = any(one.is_healthy and one.revision != service.revision for one in slot.surplus)
+        has_old = any(
+            task.is_healthy and task.revision != service.revision for task in slot.surplus
+        )
         if has_old and slot.live is not None and slot.live.revision == service.revision:
             state.do(SetDesired(task_id=slot.live.id, desired=DesiredState.SHUTDOWN))
     if rollout.phase.is_active:
@@ -134,7 +136,7 @@ def _take_back(state: PassState, service: Service, rollout: Rollout, slots: Sequ
     """
     for slot in slots:
         task = slot.live
-        if task is None or not any(one.is_healthy for one in slot.surplus):
+        if task is None or not any(task.is_healthy for task in slot.surplus):
             continue
         if not is_out_of_reach(state, service, slot) and _is_late(state, service, rollout, slot):
             state.do(SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN))
@@ -214,7 +216,7 @@ def _healthy_by_ms(
 ) -> int:
     """Return the task's deadline for being healthy. Time spent waiting for its predecessor does not
     count."""
-    specs = [state.view.spec_of(one).task for one in slot.tasks if one is not task]
+    specs = [state.view.spec_of(other).task for other in slot.tasks if other is not task]
     grace_s = max((spec.stop_grace_period_s for spec in specs), default=0.0)
     began = max(task.created_at_ms, task.not_before_ms, rollout.since_ms)
     return began + round((grace_s + policy.healthy_deadline_s) * 1_000)

@@ -325,10 +325,10 @@ def is_out_of_reach(state: PassState, service: Service, slot: Slot) -> bool:
         node = state.view.nodes.get(task.node_id)
         return node is not None and node.state is NodeState.DOWN
     return not any(
-        one.revision != service.revision
-        and one.node_id is not None
-        and one.desired >= DesiredState.SHUTDOWN
-        for one in slot.tasks
+        task.revision != service.revision
+        and task.node_id is not None
+        and task.desired >= DesiredState.SHUTDOWN
+        for task in slot.tasks
     )
 
 
@@ -419,7 +419,7 @@ def _is_moving(state: PassState, slot: Slot) -> bool:
     task = slot.live
     if task is None or task.node_id is None:
         return False
-    if any(is_leaving(state.view, one) for one in slot.surplus):
+    if any(is_leaving(state.view, task) for task in slot.surplus):
         return True
     if is_leaving(state.view, task):
         return False

@@ -44,8 +44,8 @@ class CapacityRequest:
 def returns_to(view: View, vacancies: Vacancies, node_id: NodeId) -> list[CapacityRequest]:
     """Return the requests of slots that ran on the node, and then those of new sidecars."""
     places = () if is_lost(view, node_id) else vacancies.on(node_id)
-    units = [one for place in places for one in _missing(view, vacancies, place, node_id)]
-    units.sort(key=lambda one: (one[0], -one[1].priority, not one[1].is_essential))
+    units = [pair for place in places for pair in _missing(view, vacancies, place, node_id)]
+    units.sort(key=lambda unit: (unit[0], -unit[1].priority, not unit[1].is_essential))
     return [CapacityRequest(unit, [node_id], TO_START) for _, unit in units]
 
 
@@ -53,23 +53,25 @@ def _missing(
     view: View, vacancies: Vacancies, place: Place, node_id: NodeId
 ) -> Iterator[tuple[bool, Unit]]:
     """Yield the tasks that a vacant place is to get on its node, after whether they are new."""
-    family = [view.services[one] for one in vacancies.families[place[0]]]
-    tasks = [view.tasks[one] for one in vacancies.task_ids[place]]
+    family = [view.services[service_id] for service_id in vacancies.families[place[0]]]
+    tasks = [view.tasks[task_id] for task_id in vacancies.task_ids[place]]
     last = last_placed(place[0], tasks)
     assert last is not None, "only a place with such a task is vacant"
-    slots = {one.id: Slot(number=last.slot) for one in family}
-    for key in {one.service_id for one in tasks}:
-        (slots[key],) = slots_of(one for one in tasks if one.service_id == key)
-    wanted = [one for one in family if _is_wanted(one, slots[one.id])]
+    slots = {service.id: Slot(number=last.slot) for service in family}
+    for key in {task.service_id for task in tasks}:
+        (slots[key],) = slots_of(task for task in tasks if task.service_id == key)
+    wanted = [service for service in family if _is_wanted(service, slots[service.id])]
     here = {x.service_id for x in tasks if x.node_id == node_id and not x.status.state.is_terminal}
-    missing = [one for one in wanted if one.id not in here]
+    missing = [service for service in wanted if service.id not in here]
     if last.is_live:
         # The node was chosen for the sidecars that existed then. Later ones have no claim.
         is_new = last.status.state < TaskState.RUNNING
         for sidecar in missing:
             if is_new or slots[sidecar.id].tasks or sidecar.created_at_ms <= last.created_at_ms:
                 yield not slots[sidecar.id].tasks, part_of(view, [sidecar], last.slot, place[1])
-    elif (ran := [one for one in missing if slots[one.id].tasks]) and wanted[0] is family[0]:
+    elif (ran := [service for service in missing if slots[service.id].tasks]) and wanted[
+        0
+    ] is family[0]:
         has_data = _has_kept_data(view, last, node_id)
         was_cut = last.desired <= DesiredState.RUNNING or last.ending is Reason.VOLUME_TRANSFER
         if has_data or (was_cut and slots[place[0]].live is None):
@@ -98,12 +100,16 @@ def moves_in(view: View, vacancies: Vacancies) -> Iterator[CapacityRequest]:
         until_ms = takeover.began_ms + STALL_MS if takeover and not takeover.target else None
         if until_ms is None or view.clock_ms < until_ms:
             yield CapacityRequest(unit, next_primaries(view, row), TO_MOVE, until_ms, preempts=True)
-    for one in unfinished(view) if vacancies.families else ():
-        source = one.source if one.kind is TransferKind.MOVE else one.replaces
-        if source is not None and not one.phase.is_failure and not is_lost(view, one.target):
-            holder = one.target if one.phase is TransferPhase.CLEANING else source
+    for transfer in unfinished(view) if vacancies.families else ():
+        source = transfer.source if transfer.kind is TransferKind.MOVE else transfer.replaces
+        if (
+            source is not None
+            and not transfer.phase.is_failure
+            and not is_lost(view, transfer.target)
+        ):
+            holder = transfer.target if transfer.phase is TransferPhase.CLEANING else source
             yield CapacityRequest(
-                unit_of(view, holder, one.names), [one.target], TO_MOVE, preempts=True
+                unit_of(view, holder, transfer.names), [transfer.target], TO_MOVE, preempts=True
             )
 
 
@@ -112,15 +118,15 @@ def ways_out_in(
 ) -> Iterator[list[CapacityRequest]]:
     """Yield the alternatives of each group that other tasks have crowded out of its primary."""
     for row in (
-        one for one in _unsettled_groups(view, vacancies) if not is_lost(view, one.primary)
+        group for group in _unsettled_groups(view, vacancies) if not is_lost(view, group.primary)
     ):
         parts = unit_of(view, row.primary, row.volumes).essentials
-        slots = {slot for one in parts for slot in one.slots}
+        slots = {slot for unit in parts for slot in unit.slots}
         tasks = (task for name, _ in slots for task in view.tasks_of(view.service_ids[name]))
-        own = [one for one in tasks if (one.service_name, slot_of(one)) in slots]
-        if not own or any(one.is_live and one.node_id is not None for one in own):
+        own = [task for task in tasks if (task.service_name, slot_of(task)) in slots]
+        if not own or any(task.is_live and task.node_id is not None for task in own):
             continue
-        last = max(own, key=lambda one: (one.node_id is not None, one.created_at_ms, one.id))
+        last = max(own, key=lambda task: (task.node_id is not None, task.created_at_ms, task.id))
         if last.ending is Reason.PREEMPTED or not any(
             slots & x.slots for x in returns(row.primary)
         ):
@@ -138,7 +144,7 @@ def _unsettled_groups(view: View, vacancies: Vacancies) -> list[VolumeGroup]:
 
     def is_unsettled(row: VolumeGroup) -> bool:
         ids = vacancies.families.keys() & map(view.service_ids.get, row.services)
-        tasks = (task for one in ids for task in view.tasks_of(one))
+        tasks = (task for service_id in ids for task in view.tasks_of(service_id))
         is_moving = row.takeover or row.moves_to or not vacancies.services.isdisjoint(ids)
         return bool(
             ids and (is_moving or any(x.is_live and x.node_id != row.primary for x in tasks))

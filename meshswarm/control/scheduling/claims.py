@@ -73,13 +73,15 @@ class Claims:
             for part in move.unit.parts if number in chosen else ():
                 self._grant(found, move, part, chosen[number])
         for ways in ways_out_in(self.view, self.vacancies, self._of_returns):
-            any(self._grant(found, one, one.unit, one.nodes[0]) for one in ways)
+            any(self._grant(found, request, request.unit, request.nodes[0]) for request in ways)
         return found
 
     def _grant(self, found: ByNode, request: CapacityRequest, part: Unit, node_id: NodeId) -> bool:
         """Add the claims for a part and all that it needs to `found`, or none. Return which."""
         trial = {node_id: list(found.get(node_id, ()))}
-        if not all(self._grant_alone(trial, request, one, node_id) for one in (part, *part.needs)):
+        if not all(
+            self._grant_alone(trial, request, unit, node_id) for unit in (part, *part.needs)
+        ):
             return False
         found.update(trial if trial[node_id] else ())
         return True
@@ -89,9 +91,9 @@ class Claims:
     ) -> bool:
         """Add the claim for a part of the request to `found`. Return whether the part fits."""
         view, others = self.view, self._of_returns(node_id) + found.get(node_id, [])
-        there = (one for one in view.tasks_on(node_id) if not one.status.state.is_terminal)
-        present = {(one.service_name, slot_of(one)) for one in there}
-        rest = part.without(present.union(*(one.slots for one in others)))
+        there = (task for task in view.tasks_on(node_id) if not task.status.state.is_terminal)
+        present = {(task.service_name, slot_of(task)) for task in there}
+        rest = part.without(present.union(*(other.slots for other in others)))
         if not rest.tasks:
             return True
         own = {view.service_ids[name] for name, _ in request.unit.tasks}
@@ -111,7 +113,7 @@ def claims_in(view: View) -> Claims:
     """Return the claims in the view, at its log time."""
     global _recent
     last = _recent
-    is_alike = all(getattr(view, one) is getattr(last.view, one) for one in _TABLES)
+    is_alike = all(getattr(view, table) is getattr(last.view, table) for table in _TABLES)
     if is_alike and view.tasks is last.view.tasks and view.clock_ms == last.view.clock_ms:
         return last
     view = copy(view)  # a pass changes its view in place
@@ -125,8 +127,8 @@ def against(
     view: View, claims: Iterable[Claim], unit: Unit, outranks: Collection[ServiceId]
 ) -> list[Claim]:
     """Return the claims that are neither the unit's own, nor those of a service in `outranks`."""
-    others = (one for one in claims if not any(unit.fills(*slot) for slot in one.slots))
-    return [one for one in others if view.service_ids.get(one.claimant) not in outranks]
+    others = (claim for claim in claims if not any(unit.fills(*slot) for slot in claim.slots))
+    return [claim for claim in others if view.service_ids.get(claim.claimant) not in outranks]
 
 
 def share_of(unit: Unit, node: Node, load: Load) -> Load:

@@ -48,7 +48,9 @@ def fit(
             continue
         cause = ""
         if isinstance(load, ClaimedLoad) and not _refusal(check, unit, node, load.of_tasks):
-            shares = {f"{one.claimant} claims it {one.purpose}": one.load for one in load.claims}
+            shares = {
+                f"{claim.claimant} claims it {claim.purpose}": claim.load for claim in load.claims
+            }
             cause = _named(check, unit, node, shares, " because ")
         elif holders and check in CAPACITY and not _refusal(check, unit, node, Load()):
             cause = _named(check, unit, node, holders, " because of ")
@@ -82,8 +84,8 @@ def _refusal(check: Filter, unit: Unit, node: Node, load: Load) -> Refusal | Non
 
 def _total(tasks: Sequence[tuple[str, TaskSpec]]) -> TaskSpec:
     specs = [spec for _, spec in tasks]
-    reservations = reduce(Resources.plus, (one.reservations for one in specs))
-    devices = tuple(device for one in specs for device in one.devices)
+    reservations = reduce(Resources.plus, (spec.reservations for spec in specs))
+    devices = tuple(device for spec in specs for device in spec.devices)
     return evolve(specs[0], reservations=reservations, devices=devices)
 
 
@@ -93,11 +95,16 @@ def _among_themselves(tasks: Sequence[tuple[str, TaskSpec]]) -> tuple[tuple[str,
 
     def without(spec: TaskSpec) -> TaskSpec:
         rules = (
-            one for one in spec.placement.affinities if one.is_apart or one.service not in names
+            affinity
+            for affinity in spec.placement.affinities
+            if affinity.is_apart or affinity.service not in names
         )
         return evolve(spec, placement=evolve(spec.placement, affinities=tuple(rules)))
 
-    return tuple((name, without(one) if one.placement.affinities else one) for name, one in tasks)
+    return tuple(
+        (name, without(task_spec) if task_spec.placement.affinities else task_spec)
+        for name, task_spec in tasks
+    )
 
 
 def _named(check: Filter, unit: Unit, node: Node, shares: Mapping[str, Load], start: str) -> str:

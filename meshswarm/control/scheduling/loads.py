@@ -158,7 +158,7 @@ def with_claims(load: Load, claims: Sequence[Claim]) -> Occupied:
     """Return the load together with these claims."""
     if not claims:
         return Occupied(load)
-    total = reduce(Load.and_of, (one.load for one in claims), load)
+    total = reduce(Load.and_of, (claim.load for claim in claims), load)
     return Occupied(ClaimedLoad(**asdict(total, recurse=False), of_tasks=load, claims=claims))
 
 
@@ -308,7 +308,9 @@ def _weight(task: Task) -> tuple[int, bool]:
 def part_of(view: View, node_id: NodeId, task_ids: Collection[TaskId]) -> Load:
     """Return the load of those of these tasks that are on the node."""
     here = view.tasks_by_node.get(node_id, ())
-    return _counted(view, [view.tasks[one] for one in frozenset(task_ids) if one in here])
+    return _counted(
+        view, [view.tasks[task_id] for task_id in frozenset(task_ids) if task_id in here]
+    )
 
 
 def load_of(view: View, node_id: NodeId, *, without: Container[TaskId] = ()) -> Load:

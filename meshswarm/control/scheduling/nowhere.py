@@ -40,7 +40,7 @@ def why_nowhere(
         or why == _why_nowhere(state, spec, name, without, only, home, slot)
     ):
         return why[:MAX_MESSAGE]
-    others = ", ".join(one.spec.name for one in sidecars_of(state.view, name))
+    others = ", ".join(sidecar.spec.name for sidecar in sidecars_of(state.view, name))
     beside = f" (a node must suit {others} too: they run beside it)"
     return why[: MAX_MESSAGE - len(beside)] + beside
 

@@ -46,8 +46,8 @@ class Occupancy:
         state = self._state
         if not (nominated := state.held_on(node_id)) and node_id not in self.special:
             return Occupied(load)
-        names = {one.claimant for one in nominated}
-        derived = (one for one in self._claims.on(node_id) if one.claimant not in names)
+        names = {claim.claimant for claim in nominated}
+        derived = (claim for claim in self._claims.on(node_id) if claim.claimant not in names)
         claims = against(state.view, (*derived, *nominated), self._unit, self._outranks)
         state.has_met_claims |= bool(claims)
         return with_claims(load, claims)
@@ -66,8 +66,10 @@ def shortage(
     units in `first` have started.
     """
     node, first = view.nodes[node_id], list(first)
-    both = Unit(slots=unit.slots.union(*(one.slots for one in first)))
-    own = (one.id for one in view.tasks_on(node_id) if both.fills(one.service_name, slot_of(one)))
+    both = Unit(slots=unit.slots.union(*(other_unit.slots for other_unit in first)))
+    own = (
+        task.id for task in view.tasks_on(node_id) if both.fills(task.service_name, slot_of(task))
+    )
     load = load_of(view, node_id, without={*own, *preemptible(view, node_id, outranks)})
     for other in first:
         load = load.and_of(share_of(other, node, load))
@@ -78,8 +80,8 @@ def shortage(
 
 def watch_claims(state: PassState) -> None:
     """Let waiting tasks try again when a claim expires, or if this pass may have ended one."""
-    claims = (one for some in claims_in(state.view).of_moves.values() for one in some)
-    ends_ms = [one.until_ms for one in claims if one.until_ms is not None]
+    claims = (claim for some in claims_in(state.view).of_moves.values() for claim in some)
+    ends_ms = [claim.until_ms for claim in claims if claim.until_ms is not None]
     ends_ms += [state.now_ms] if state.commands and state.has_met_claims else []
     if ends_ms:
         state.wake(min(ends_ms))

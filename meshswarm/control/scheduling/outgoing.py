@@ -28,7 +28,7 @@ def outgoing(
     """
     if service.spec.task.placement.max_skew:
         return []
-    renewed = {one.slot for one in drafts if one.revision == service.revision}
-    renewed |= {one.slot for one in tasks if one.is_live and one.revision == service.revision}
+    renewed = {command.slot for command in drafts if command.revision == service.revision}
+    renewed |= {task.slot for task in tasks if task.is_live and task.revision == service.revision}
     rows = state.slots_of(service.id).rows_of(sorted(renewed))
     return [task for task in rows if task.is_live and task.revision != service.revision]

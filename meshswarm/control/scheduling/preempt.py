@@ -107,7 +107,7 @@ def has_preempted(view: View, service: Service) -> bool:
 
 def outranked_by(view: View, service: Service) -> frozenset[ServiceId]:
     """Return the services whose tasks and claims yield to this one. Its main container does not."""
-    mains = {one.id for one in main_services_of(view, service)}
+    mains = {other.id for other in main_services_of(view, service)}
     return lesser(view, priority_of(view, service)) - mains
 
 
@@ -174,15 +174,15 @@ class _Preemption:
         while not self._fits(node, tasks, victims):
             victims.append(may_stop[len(victims)])
         for victim in sorted(victims, key=self._worth, reverse=True):
-            spared = [one for one in victims if one is not victim]
+            spared = [task for task in victims if task is not victim]
             if self._fits(node, tasks, spared):
                 victims = spared
         return _Offer(
-            highest=max((self._priority(one) for one in victims), default=-(1 << 62)),
-            held=sum(bool(held_by(self._state.view, one)) for one in victims),
+            highest=max((self._priority(task) for task in victims), default=-(1 << 62)),
+            held=sum(bool(held_by(self._state.view, task)) for task in victims),
             number=len(victims),
             node=node.name,
-            victims=tuple(one.id for one in victims),
+            victims=tuple(task.id for task in victims),
             node_id=node.id,
         )
 

@@ -29,18 +29,22 @@ def priority_of(view: View, service: Service) -> int:
     global _recent
     services, groups, found = _recent
     if services is not view.services or groups is not view.volume_sets:
-        found = inherited([one.spec for one in view.services.values()], view.volume_sets.values())
+        found = inherited(
+            [other.spec for other in view.services.values()], view.volume_sets.values()
+        )
         _recent = view.services, view.volume_sets, found
     return found.get(service.spec.name, service.spec.priority)
 
 
 def inherited(specs: Collection[ServiceSpec], groups: Iterable[VolumeGroup]) -> dict[str, int]:
     """Return the priorities that exceed a service's own, by the service's name."""
-    important = sorted((one for one in specs if one.priority > 0), key=lambda one: -one.priority)
+    important = sorted(
+        (spec for spec in specs if spec.priority > 0), key=lambda spec: -spec.priority
+    )
     if not important:
         return {}
-    named = {one.name: one for one in specs}
-    uses = {one.name: [rule.service for rule in one.depends_on] for one in specs}
+    named = {spec.name: spec for spec in specs}
+    uses = {spec.name: [rule.service for rule in spec.depends_on] for spec in specs}
     databases, beside = _first_databases(specs), _companions(specs, groups)
     needed, reached, found = set[str](), set[str](), dict[str, int]()
     for user in important:
@@ -48,7 +52,9 @@ def inherited(specs: Collection[ServiceSpec], groups: Iterable[VolumeGroup]) -> 
         keepers = [name for name in _reach(first, uses, needed) if _inherits(named[name])]
         inheriting = (named[name] for name in _reach(keepers, beside, reached))
         found |= {
-            one.name: user.priority for one in inheriting if 0 <= one.priority < user.priority
+            priority.name: user.priority
+            for priority in inheriting
+            if 0 <= priority.priority < user.priority
         }
     return found
 
@@ -69,24 +75,24 @@ def _first_databases(specs: Iterable[ServiceSpec]) -> Links:
     PostgreSQL is only compared with its own kind, since the other service may well be its app.
     """
     stacks: defaultdict[str, list[ServiceSpec]] = defaultdict(list)
-    for one in specs:
-        if one.stack and one.standby:
-            stacks[one.stack].append(one)
+    for spec in specs:
+        if spec.stack and spec.standby:
+            stacks[spec.stack].append(spec)
 
-    def is_first(one: ServiceSpec, others: list[ServiceSpec]) -> bool:
-        return all(x.priority <= one.priority for x in others if _streams(x) or not _streams(one))
+    def is_first(spec: ServiceSpec, others: list[ServiceSpec]) -> bool:
+        return all(x.priority <= spec.priority for x in others if _streams(x) or not _streams(spec))
 
     return {stack: [x.name for x in found if is_first(x, found)] for stack, found in stacks.items()}
 
 
 def _companions(specs: Collection[ServiceSpec], groups: Iterable[VolumeGroup]) -> Links:
     """Return for each service those that move with it: by a shared namespace, or a volume group."""
-    found: dict[str, list[str]] = {one.name: [] for one in specs}
-    for one in specs:
-        if (main := one.task.main_service or "") in found:
-            found[one.name].append(main)
-            found[main].append(one.name)
-    databases = {one.name for one in specs if one.standby and one.priority >= 0}
+    found: dict[str, list[str]] = {service.name: [] for service in specs}
+    for spec in specs:
+        if (main := spec.task.main_service or "") in found:
+            found[spec.name].append(main)
+            found[main].append(spec.name)
+    databases = {service.name for service in specs if service.standby and service.priority >= 0}
     for row in groups:
         for name in databases.intersection(row.services):
             found[name] += row.services
@@ -120,7 +126,7 @@ def immovable(view: View) -> Iterator[ServiceId]:
             can_start_groups(view, x.node_id) and not x.obstacle for x in row.standbys
         )
         if has_candidate and (service := view.service_named(row.stream.service)):
-            yield from (one.id for one in (service, *main_services_of(view, service)))
+            yield from (member.id for member in (service, *main_services_of(view, service)))
 
 
 def budget_of(view: View, service: Service, *, with_handovers: bool = True) -> float:
@@ -185,4 +191,4 @@ def turn_of(view: View, row: VolumeGroup) -> tuple[int, int, str]:
     first."""
     own = max((spec.priority for spec in members_of(view, row)), default=0)
     services = filter(None, map(view.service_named, row.services))
-    return -max([own, *(priority_of(view, one) for one in services)]), -own, row.id
+    return -max([own, *(priority_of(view, service) for service in services)]), -own, row.id

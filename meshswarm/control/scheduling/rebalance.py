@@ -68,7 +68,7 @@ def plan(
     state = PassState(view, now_ms)
     chosen = sorted(view.services if service_ids is None else service_ids)
     services = [view.services[i] for i in chosen if i in view.services]
-    boards = [board for one in services if (board := _board(state, one)) is not None]
+    boards = [board for service in services if (board := _board(state, service)) is not None]
     found: list[Shift] = []
     loads = _Loads(state)
     for uneven in (_Board.uneven, _Board.lighter):
@@ -306,9 +306,11 @@ class _Board:
 
         As in the scheduler, the task that leaves still counts where it is.
         """
-        tasks = Counter(dict.fromkeys((self._paths[one][0] for one in self._suited), 0))
-        for one, path in self._paths.items():
+        tasks = Counter(
+            dict.fromkeys((self._paths[other_node_id][0] for other_node_id in self._suited), 0)
+        )
+        for other, path in self._paths.items():
             if path[0] in tasks:
-                tasks[path[0]] += self._counts[one]
+                tasks[path[0]] += self._counts[other]
         most = self._service.spec.task.placement.max_skew
         return tasks[self._paths[node_id][0]] + 1 - min(tasks.values()) <= most

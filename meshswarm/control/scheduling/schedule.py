@@ -124,7 +124,9 @@ def _wanting(state: PassState, service: Service, drafts: Sequence[CreateTask]) -
     is_long = slots.waiting > most and not lesser(state.view, priority_of(state.view, service))
     is_long &= _are_alike(state.view, service)
     most = most if is_long else slots.waiting
-    waiting = [row for one in slots.waiting_revisions for row in slots.waiting_rows(one, most)]
+    waiting = [
+        row for revision in slots.waiting_revisions for row in slots.waiting_rows(revision, most)
+    ]
     before = slots.rows_of(draft.slot for draft in drafts if draft.slot in slots.left)
     return [*slots.restless_rows(), *before, *waiting]
 
@@ -206,22 +208,22 @@ def _groups(
     revisions = state.view.revisions[service.id]
     everyone: list[Waiting] = [*_by_claim(state, waiting), *drafts]
     if sidecars := sidecars_of(state.view, service.spec.name):
-        for one in everyone:
-            beside = sidecar_tasks(state.view, service.spec.name, one.slot)
-            stopping.setdefault(one.slot, []).extend(beside)
+        for other in everyone:
+            beside = sidecar_tasks(state.view, service.spec.name, other.slot)
+            stopping.setdefault(other.slot, []).extend(beside)
     may_have_home = bool(
         state.view.held_volumes or sidecars or group_of(state.view, service)
     ) or any(row.task.mounts for row in revisions.values())
     home, locked = None, UNLOCKED
-    for one in everyone:
-        leaving = stopping.get(one.slot) if stopping else None
+    for other in everyone:
+        leaving = stopping.get(other.slot) if stopping else None
         predecessors = frozenset(leaving) if leaving else _NOBODY
         if may_have_home:
-            spec = revisions[one.revision].task
-            home = home_of(state, service, one.slot, spec)
-            locked = locked_nodes(state.view, spec, service.spec.name, one.slot)
+            spec = revisions[other.revision].task
+            home = home_of(state, service, other.slot, spec)
+            locked = locked_nodes(state.view, spec, service.spec.name, other.slot)
             locked |= home.nodes if home is not None and home.transfer else UNLOCKED
-        members.setdefault((one.revision, predecessors, home, locked), []).append(one)
+        members.setdefault((other.revision, predecessors, home, locked), []).append(other)
     groups = [
         AlikeTasks(
             service=service,
@@ -263,7 +265,7 @@ def _place_group(
     """
     spec, name = group.spec, group.name
     standing = NodeScores(spec, name, failures)
-    unit = single(state.view, name, spec, {one.slot for one in group.members})
+    unit = single(state.view, name, spec, {member.slot for member in group.members})
     occupancy = Occupancy(state, unit, group.predecessors, group.outranks)
     suited, by_load, special = suits(spec), filters_by_load(spec), occupancy.special
     follow = _Following(state, group, standing, unit, occupancy)
@@ -293,7 +295,7 @@ def _place_group(
         tree.take(take)
     loads = {} if name in state.view.dependents else follow.loads()  # sidecars only have claims
     state.do_all(bound, {key: load for key, load in loads.items() if key not in special})
-    state.disturbed.update(one.id for one in sidecars_of(state.view, name) if bound)
+    state.disturbed.update(sidecar.id for sidecar in sidecars_of(state.view, name) if bound)
     state.is_full |= bool(tree) and len(bound) < len(group.members)
     return group.members[len(bound) :]
 
@@ -384,17 +386,17 @@ def _leave_waiting(state: PassState, group: AlikeTasks, left: Sequence[Waiting])
 
     `explain_waiting` explains the tasks that have waited before, and those that a full pass leaves.
     """
-    drafts = [one for one in left if isinstance(one, CreateTask)]
+    drafts = [task for task in left if isinstance(task, CreateTask)]
     if drafts and not state.is_full:
         spec = state.view.revisions[group.service.id][group.revision].task
         message = why_nowhere(state, spec, group.name, home=group.home, slot=str(drafts[0].slot))
-        for one in drafts:
-            state.do(evolve(one, reason=_reason_of(group.home), message=message))
+        for command in drafts:
+            state.do(evolve(command, reason=_reason_of(group.home), message=message))
     if not state.is_full:
         only = None if group.home is None else group.home.nodes
         if group.locked:
             only = frozenset(state.view.nodes if only is None else only) - group.locked
-        preempt_for(state, group.service, group.spec, [_id_of(one) for one in left], only=only)
+        preempt_for(state, group.service, group.spec, [_id_of(task) for task in left], only=only)
 
 
 def _id_of(one: Waiting) -> TaskId:

@@ -114,20 +114,20 @@ def with_sidecars(view: View, name: str, spec: TaskSpec, *, at_least: bool = Fal
     main = view.service_named(name)
     if not sidecars or main is None or main.spec.mode.is_global:
         return spec
-    if at_least and any(view.spec_of(one).task == spec for one in _placed(view, main)):
+    if at_least and any(view.spec_of(task).task == spec for task in _placed(view, main)):
         slots = {task.slot for task in _placed(view, main)}
         sidecars = tuple(x for x in sidecars if slots <= {t.slot for t in _placed(view, x)})
-    specs = [spec, *(one.spec.task for one in sidecars)]
-    sizes = [spec, *(fallback_spec(view, one) for one in sidecars)] if at_least else specs
-    together = {name, *(one.spec.name for one in sidecars)}
+    specs = [spec, *(sidecar.spec.task for sidecar in sidecars)]
+    sizes = [spec, *(fallback_spec(view, sidecar) for sidecar in sidecars)] if at_least else specs
+    together = {name, *(sidecar.spec.name for sidecar in sidecars)}
     return evolve(
         spec,
-        constraints=tuple(dict.fromkeys(rule for one in specs for rule in one.constraints)),
-        platform=next((one.platform for one in specs if one.platform), None),
-        reservations=reduce(Resources.plus, (one.reservations for one in sizes)),
-        devices=tuple(device for one in specs for device in one.devices),
-        mounts=tuple(mount for one in specs for mount in one.mounts),
-        options=joined(one.options for one in specs),
+        constraints=tuple(dict.fromkeys(rule for other in specs for rule in other.constraints)),
+        platform=next((other.platform for other in specs if other.platform), None),
+        reservations=reduce(Resources.plus, (size.reservations for size in sizes)),
+        devices=tuple(device for other in specs for device in other.devices),
+        mounts=tuple(mount for other in specs for mount in other.mounts),
+        options=joined(other.options for other in specs),
         placement=_joined_placement(specs, together),
     )
 
@@ -144,9 +144,18 @@ def _joined_placement(specs: Sequence[TaskSpec], together: Collection[str]) -> P
     Rules about the services in `together` are left out. These run on one node anyway, and the first
     one to start would wait for the others.
     """
-    own, *others = (one.placement for one in specs)
-    limits = [one.max_replicas_per_node for one in (own, *others) if one.max_replicas_per_node]
-    rules = (rule for one in others for rule in one.affinities if rule.service not in together)
+    own, *others = (spec.placement for spec in specs)
+    limits = [
+        placement.max_replicas_per_node
+        for placement in (own, *others)
+        if placement.max_replicas_per_node
+    ]
+    rules = (
+        rule
+        for placement in others
+        for rule in placement.affinities
+        if rule.service not in together
+    )
     return evolve(
         own,
         max_replicas_per_node=min(limits, default=0),
@@ -162,7 +171,7 @@ def with_main_services(view: View, service: Service) -> Service:
     mains = main_services_of(view, service)
     if not mains:
         return service
-    specs = (one.spec.task for one in (service, *mains))
+    specs = (member.spec.task for member in (service, *mains))
     constraints = tuple(dict.fromkeys(rule for spec in specs for rule in spec.constraints))
     task = evolve(service.spec.task, constraints=constraints)
     return evolve(service, spec=evolve(service.spec, task=task))

@@ -164,8 +164,8 @@ class EvenBranch(Branch):
         self._levels[count + 1] += 1
         if count == self._lowest and not self._levels[count]:
             self._lowest += 1  # the last value at the lowest level has just moved up by one
-            for one in self._skipped:
-                heapq.heappush(self._heap, one)
+            for entry in self._skipped:
+                heapq.heappush(self._heap, entry)
             self._skipped.clear()
 
     def _ready(self) -> list[tuple[Key, str]]:

@@ -51,26 +51,28 @@ class Unit:
     @property
     def essentials(self) -> list[Unit]:
         """Return the parts without which the data is of no use."""
-        return [one for one in self.parts if one.is_essential]
+        return [unit for unit in self.parts if unit.is_essential]
 
     def without(self, slots: Set[tuple[str, str]]) -> Unit:
         """Return this part without its tasks in these slots."""
         names = {name for name, _ in self.slots - slots}
-        tasks = tuple(one for one in self.tasks if one[0] in names)
+        tasks = tuple(task for task in self.tasks if task[0] in names)
         return evolve(self, tasks=tasks, slots=self.slots - slots)
 
 
 def single(view: View, name: str, spec: TaskSpec, slots: Iterable[object] = (ANY_SLOT,)) -> Unit:
     """Return the unit of one task, for one of these slots. `spec` includes its sidecars' needs."""
-    names = (name, *(one.spec.name for one in sidecars_of(view, name)))
+    names = (name, *(sidecar.spec.name for sidecar in sidecars_of(view, name)))
     return Unit(tasks=((name, spec),), slots=frozenset((x, str(n)) for n in slots for x in names))
 
 
 def part_of(view: View, services: Collection[Service], number: int, slot: str = "") -> Unit:
     """Return the next tasks of these services in one slot. The first service gives the priority."""
     return Unit(
-        tasks=tuple((one.spec.name, fallback_spec(view, one, [number])) for one in services),
-        slots=frozenset((one.spec.name, slot or str(number)) for one in services),
+        tasks=tuple(
+            (service.spec.name, fallback_spec(view, service, [number])) for service in services
+        ),
+        slots=frozenset((service.spec.name, slot or str(number)) for service in services),
         priority=priority_of(view, next(iter(services))),
     )
 
@@ -92,19 +94,21 @@ def unit_of(view: View, node_id: NodeId, volumes: Collection[str]) -> Unit:
         if (main := view.find_service(name)).spec.task.main_service is None:
             others = (x for x in sidecars_of(view, name) if (x.spec.name, number) in running)
             family = [main, *others]
-            is_essential = any(running[one.spec.name, number] for one in family)
+            is_essential = any(running[service.spec.name, number] for service in family)
             parts.append(evolve(part_of(view, family, number), is_essential=is_essential))
     return Unit(
-        tasks=tuple(task for one in parts for task in one.tasks),
-        slots=frozenset(slot for one in parts for slot in one.slots),
-        priority=max((one.priority for one in parts), default=0),
-        parts=tuple(_with_needs(view, one, parts) if one.is_essential else one for one in parts),
+        tasks=tuple(task for unit in parts for task in unit.tasks),
+        slots=frozenset(slot for unit in parts for slot in unit.slots),
+        priority=max((unit.priority for unit in parts), default=0),
+        parts=tuple(
+            _with_needs(view, unit, parts) if unit.is_essential else unit for unit in parts
+        ),
     )
 
 
 def _with_needs(view: View, part: Unit, parts: Iterable[Unit]) -> Unit:
     names = needed_by(view, [name for name, _ in part.tasks])
-    return evolve(part, needs=tuple(one for one in parts if one.tasks[0][0] in names))
+    return evolve(part, needs=tuple(unit for unit in parts if unit.tasks[0][0] in names))
 
 
 def _slots_of_volume_group(view: View, row: VolumeGroup) -> Iterator[tuple[ServiceSpec, int]]:
@@ -112,7 +116,7 @@ def _slots_of_volume_group(view: View, row: VolumeGroup) -> Iterator[tuple[Servi
     members = members_of(view, row)
     for spec in members:
         for number in _numbers_to_run(view, spec):
-            if any(not row.volumes.isdisjoint(volumes_in(one, number)) for one in members):
+            if any(not row.volumes.isdisjoint(volumes_in(member, number)) for member in members):
                 yield spec, number
     needed = needed_by(view, row.services)
     for spec in company_of(view, row)[0] if needed else ():
@@ -125,7 +129,11 @@ def needed_by(view: View, services: Collection[str]) -> list[str]:
     names = list(services)
     for name in names:  # the list grows until no service needs another one
         service = view.service_named(name)
-        names += (one for one in (partners_of(service.spec) if service else ()) if one not in names)
+        names += (
+            partner
+            for partner in (partners_of(service.spec) if service else ())
+            if partner not in names
+        )
     return names[len(services) :]
 
 
@@ -134,7 +142,9 @@ def _numbers_to_run(view: View, spec: ServiceSpec) -> list[int]:
     service = view.service_named(spec.name)
     if service is None or spec.mode.is_job or spec.mode.is_global:
         return []
-    present = {one.number: one for one in slots_of(view.tasks_of(service.id)) if not one.is_left}
+    present = {
+        slot.number: slot for slot in slots_of(view.tasks_of(service.id)) if not slot.is_left
+    }
     numbers = [*present, *(n for n in range(1, spec.replicas + 1) if n not in present)]
     slots = (present.get(number, Slot(number=number)) for number in numbers[: spec.replicas])
     return [slot.number for slot in slots if goes_on(service, slot)]
@@ -169,8 +179,8 @@ def residents_with(view: View, node_id: NodeId, volumes: Collection[str]) -> lis
 
 def _residents(view: View, node_id: NodeId) -> Iterator[Resident]:
     tasks = view.tasks_on(node_id)
-    placed = {(one.service_name, slot_of(one)) for one in tasks if one.is_live}
-    stopped = {(one.service_name, slot_of(one)) for one in tasks if _awaits_transfer(view, one)}
+    placed = {(task.service_name, slot_of(task)) for task in tasks if task.is_live}
+    stopped = {(task.service_name, slot_of(task)) for task in tasks if _awaits_transfer(view, task)}
     bound = {
         (row.service, row.slot) for row in view.held_volumes.values() if names_on(row, node_id)
     }
@@ -188,5 +198,5 @@ def _awaits_transfer(view: View, task: Task) -> bool:
     """Return whether a transfer has stopped the task, and no successor has a node yet."""
     if task.ending is not Reason.VOLUME_TRANSFER:
         return False
-    others = (one for one in view.tasks_of(task.service_id) if one.slot == task.slot)
-    return not any(one.node_id and one.created_at_ms > task.created_at_ms for one in others)
+    others = (other for other in view.tasks_of(task.service_id) if other.slot == task.slot)
+    return not any(other.node_id and other.created_at_ms > task.created_at_ms for other in others)

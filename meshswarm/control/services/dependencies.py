@@ -61,9 +61,9 @@ def _awaited(view: View, service: Service) -> list[Dependency]:
     A migration that completed long ago says nothing about a database that restarts now.
     """
     found = list(service.spec.depends_on)
-    for one in found:  # the list grows
-        if one.condition is Condition.COMPLETED and one.is_required:
-            other = view.service_named(one.service)
+    for dependency in found:  # the list grows
+        if dependency.condition is Condition.COMPLETED and dependency.is_required:
+            other = view.service_named(dependency.service)
             further = other.spec.depends_on if other is not None else ()
             found += [x for x in further if x not in found and x.service in view.service_ids]
     return found
@@ -76,9 +76,9 @@ def runs_to_its_end(view: View, service: Service) -> bool:
     """
     name = service.spec.name
     return service.spec.task.restart.condition is not RestartCondition.ANY and any(
-        one.service == name and one.condition is Condition.COMPLETED
+        dependency.service == name and dependency.condition is Condition.COMPLETED
         for service_id in view.dependents.get(name, ())
-        for one in view.services[service_id].spec.depends_on
+        for dependency in view.services[service_id].spec.depends_on
     )
 
 
@@ -202,13 +202,21 @@ def is_still_needed(state: PassState, service_id: ServiceId, name: str) -> bool:
     view = state.view
     if state.leaving is None:
         state.leaving = _leaving(view)
-    others = [one for one in state.leaving.get(name, ()) if one != service_id]
+    others = [
+        other_service_id
+        for other_service_id in state.leaving.get(name, ())
+        if other_service_id != service_id
+    ]
     for other in others:  # the list grows by the dependents of a completed migration
-        for task in (view.tasks[one] for one in view.tasks_by_service.get(other, ())):
+        for task in (view.tasks[task_id] for task_id in view.tasks_by_service.get(other, ())):
             if not task.status.state.is_terminal:
                 return True
             further = state.leaving.get(task.service_name, ())
-            others += [one for one in further if one not in (service_id, *others)]
+            others += [
+                other_service_id
+                for other_service_id in further
+                if other_service_id not in (service_id, *others)
+            ]
     return False
 
 

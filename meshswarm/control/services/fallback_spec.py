@@ -24,7 +24,7 @@ def old_spec(view: View, service: Service, slot: Slot) -> TaskSpec | None:
         return None
     spec = view.spec_of(task).task
     is_over = slot.live is None and stays_down(slot, spec.restart, task.revision) is not None
-    had_node = any(one.node_id and one.revision == task.revision for one in slot.tasks)
+    had_node = any(other.node_id and other.revision == task.revision for other in slot.tasks)
     return spec if had_node and not is_over else None
 
 
@@ -37,7 +37,9 @@ def fallback_spec(view: View, service: Service, numbers: Collection[int] = ()) -
     new, rollout = service.spec.task, view.rollouts.get(service.id)
     if rollout is None or not rollout.is_under_way or (rollout.well and not numbers):
         return new
-    slots = slots_of(one for one in view.tasks_of(service.id) if not numbers or one.slot in numbers)
+    slots = slots_of(
+        task for task in view.tasks_of(service.id) if not numbers or task.slot in numbers
+    )
     olds = [old_spec(view, service, slot) for slot in slots]
     old = olds[0] if olds and all(olds) else None
     return old if old and (rollout.phase.is_paused or needs_more(new, old)) else new

@@ -41,14 +41,16 @@ def still_serving(
 
 def is_called_off(view: View, service: Service, task: Task, live: Sequence[Task]) -> bool:
     """Return whether the task is ahead in vain: its node is down, or its rollout is paused."""
-    others = [one for one in live if one is not task and one.status.state is TaskState.RUNNING]
+    others = [
+        other for other in live if other is not task and other.status.state is TaskState.RUNNING
+    ]
     if not task.is_ahead or not others:
         return False
     if task.node_id is not None and is_lost(view, task.node_id):
         return True
     rollout = view.rollouts.get(service.id)
     is_paused = rollout is not None and rollout.phase.is_paused
-    return is_paused and all(one.revision != task.revision for one in others)
+    return is_paused and all(other.revision != task.revision for other in others)
 
 
 def _running(state: PassState, live: Sequence[Task]) -> Task | None:

@@ -367,7 +367,9 @@ class ServiceSlots:
         `rollouts.turns.is_out_of_reach`).
         """
         if task.revision == self.revision:
-            is_quiet = all(one.node_id is None or one.revision == self.revision for one in tasks)
+            is_quiet = all(
+                other.node_id is None or other.revision == self.revision for other in tasks
+            )
         else:
             is_quiet = not self._has_tried(tasks)
         return (

@@ -22,7 +22,7 @@ def starts_later(state: PassState, service: Service, slot: Slot, task: Task) -> 
     if task.node_id is None:
         return bool(needed)
     is_late = state.now_ms >= task.status.since_ms + START_ORDER_MS
-    if is_late or not any(is_replaced(view, one) for one in needed):
+    if is_late or not any(is_replaced(view, other) for other in needed):
         return False
     state.look_again(service.id, state.now_ms + ORDER_LOOK_MS)
     return True

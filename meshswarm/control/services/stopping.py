@@ -44,7 +44,7 @@ def halt(state: PassState, service: Service) -> None:
     )
     # A task that was shut down earlier cannot get `Reason.STOPPED`, so it might never restart.
     policy, marked = service.spec.task.restart, state.slots_of(service.id).everyone()
-    bare = (one for one in marked if not one.tasks[-1].status.has_unnamed_volumes)
-    ended = (one for one in bare if one.tasks[-1].desired is DesiredState.SHUTDOWN)
-    remove(state, [one for one in ended if stays_down(one, policy, service.revision)])
+    bare = (slot for slot in marked if not slot.tasks[-1].status.has_unnamed_volumes)
+    ended = (slot for slot in bare if slot.tasks[-1].desired is DesiredState.SHUTDOWN)
+    remove(state, [slot for slot in ended if stays_down(slot, policy, service.revision)])
     carry_on(state, service, [])

@@ -57,20 +57,22 @@ def is_open(node: Node) -> bool:
 
 def is_only_manager(view: View, node: Node) -> bool:
     """Return whether the cluster has no leader while this node is off."""
-    return [node.id] == [one.id for one in view.nodes.values() if one.role is NodeRole.MANAGER]
+    return [node.id] == [
+        other.id for other in view.nodes.values() if other.role is NodeRole.MANAGER
+    ]
 
 
 def takers_of(view: View, row: VolumeGroup) -> list[Standby]:
     """Return the standbys that have a complete copy, and could start its tasks."""
-    complete = (one for one in row.standbys if one.state is not CopyState.COPYING)
-    return [one for one in complete if can_start_groups(view, one.node_id)]
+    complete = (standby for standby in row.standbys if standby.state is not CopyState.COPYING)
+    return [standby for standby in complete if can_start_groups(view, standby.node_id)]
 
 
 def next_primaries(view: View, row: VolumeGroup) -> list[NodeId]:
     """Return the nodes to which the volume group is moving, the likeliest first."""
     if target := (row.takeover.target if row.takeover else row.moves_to):
         return [target] if can_start_groups(view, target) else []
-    takers = (one.node_id for one in takers_of(view, row)) if row.takeover else ()
+    takers = (taker.node_id for taker in takers_of(view, row)) if row.takeover else ()
     return sorted(
         takers, key=lambda x: (x != row.stream.sync, bool(why_cannot_start(view, row, x)))
     )
@@ -82,7 +84,7 @@ def ways_out(view: View, row: VolumeGroup, since_ms: int) -> Iterator[tuple[Node
     if row.takeover or not row.is_ready or row.obstacle or has_failed:
         return
     is_able = can_own(view, row)
-    for node in sorted(view.sorted_nodes(), key=lambda one: row.standby(one.id) is None):
+    for node in sorted(view.sorted_nodes(), key=lambda node: row.standby(node.id) is None):
         until_ms = max(since_ms, node.since_ms) + WAY_OUT_MS
         can_start = is_open(node) and is_able(node) and not why_cannot_start(view, row, node.id)
         if view.clock_ms < until_ms and can_start and _gets_copy(row, node):

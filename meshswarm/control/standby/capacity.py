@@ -30,15 +30,17 @@ def lack_of_capacity(view: View, row: VolumeGroup, node_id: NodeId) -> str:
         return lack
     unit = unit_of(view, row.primary, row.volumes)
     if _must_fit_whole(view, row):
-        fellows = (one for one in company_of(view, row)[1] if one.id != row.id)
+        fellows = (service for service in company_of(view, row)[1] if service.id != row.id)
         if lack := next(filter(None, (why_cannot_start(view, x, node_id) for x in fellows)), ""):
             return lack
         # Tasks that a move does not stop follow it later, and healthy tasks preempt none.
-        stopped = {one.id for one in tasks_beside(view, row.primary, row.volumes, with_mains=True)}
+        stopped = {
+            task.id for task in tasks_beside(view, row.primary, row.volumes, with_mains=True)
+        }
         others = (
-            one for one in view.tasks_on(row.primary) if one.is_live and one.id not in stopped
+            task for task in view.tasks_on(row.primary) if task.is_live and task.id not in stopped
         )
-        follow = any(unit.fills(one.service_name, slot_of(one)) for one in others)
+        follow = any(unit.fills(other.service_name, slot_of(other)) for other in others)
         if lack := shortage(view, unit, node_id, () if follow else lesser(view, unit.priority)):
             return lack
     return _lack_for_essentials(view, unit, node_id)
@@ -52,13 +54,15 @@ def lack_after_loss(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     """
     if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
         return lack
-    fellows = {one.id for one in company_of(view, row)[1]}
+    fellows = {group.id for group in company_of(view, row)[1]}
     others = (
-        one for one in sorted_groups(view) if one.primary == row.primary and one.id not in fellows
+        group
+        for group in sorted_groups(view)
+        if group.primary == row.primary and group.id not in fellows
     )
-    rows = (one for one in others if one.standby(node_id) and one.policy.copies == 1)
+    rows = (group for group in others if group.standby(node_id) and group.policy.copies == 1)
     rivals: dict[str, Unit] = {}
-    for other in (one for one in rows if turn_of(view, one) < turn_of(view, row)):
+    for other in (group for group in rows if turn_of(view, group) < turn_of(view, row)):
         for part in unit_of(view, other.primary, other.volumes).essentials:
             if not shortage(view, part, node_id, lesser(view, part.priority)):
                 rivals.setdefault(other.title, part)
@@ -84,8 +88,10 @@ def lack_on_primary(view: View, row: VolumeGroup) -> str:
     if not waits or row.primary not in view.nodes:
         return ""
     unit = unit_of(view, row.primary, row.volumes)
-    live = {(one.service_name, slot_of(one)) for one in view.tasks_on(row.primary) if one.is_live}
-    is_served = any(not live.isdisjoint(one.slots) for one in unit.essentials)
+    live = {
+        (task.service_name, slot_of(task)) for task in view.tasks_on(row.primary) if task.is_live
+    }
+    is_served = any(not live.isdisjoint(essential.slots) for essential in unit.essentials)
     return "" if is_served else _lack_for_essentials(view, unit, row.primary)
 
 
@@ -96,20 +102,22 @@ def _may_lack(view: View, row: VolumeGroup) -> bool:
 
 def _lack_of_company(view: View, row: VolumeGroup, node_id: NodeId) -> str:
     """Return which service that the group's tasks need neither runs on the node nor can follow."""
-    node, there = view.nodes[node_id], (one for one in view.tasks_on(node_id) if one.is_live)
+    node, there = view.nodes[node_id], (task for task in view.tasks_on(node_id) if task.is_live)
     if not (needed := needed_by(view, row.services)):
         return ""
     company, rows = company_of(view, row)
     # A volume without a standby keeps its service, and that service's group, where it is.
     plain, groups = wishes_in(view).plain, groups_in(view)
-    kept = {one.name for one in company if not plain.isdisjoint(volumes_in(one, 1))}
+    kept = {spec.name for spec in company if not plain.isdisjoint(volumes_in(spec, 1))}
     kept |= {other for name in kept if name in groups for other in groups[name].names}
-    movable = (one for one in company if one.name not in kept)
-    able = {one.name for one in movable if can_run([one])(node)} | {x.service_name for x in there}
+    movable = (spec for spec in company if spec.name not in kept)
+    able = {spec.name for spec in movable if can_run([spec])(node)} | {
+        x.service_name for x in there
+    }
     if absent := [name for name in needed if name not in able]:
         return f"{node.name} cannot run {absent[0]}, which must run beside them"
-    theirs = (one for one in rows if not set(needed).isdisjoint(one.services))
-    return next(filter(None, (why_cannot_start(view, one, node_id) for one in theirs)), "")
+    theirs = (group for group in rows if not set(needed).isdisjoint(group.services))
+    return next(filter(None, (why_cannot_start(view, group, node_id) for group in theirs)), "")
 
 
 def _must_fit_whole(view: View, row: VolumeGroup) -> bool:
@@ -136,6 +144,8 @@ def _lack_for_essentials(
     lacks = []
     for part in unit.essentials:
         names = needed_by(view, [name for name, _ in part.tasks])
-        before = [one for one in unit.parts if one.tasks[0][0] in names or takes_place(one, part)]
+        before = [
+            other for other in unit.parts if other.tasks[0][0] in names or takes_place(other, part)
+        ]
         lacks.append(shortage(view, part, node_id, lesser(view, part.priority), [*first, *before]))
     return lacks[0] if lacks and all(lacks) else ""

@@ -45,8 +45,10 @@ def cause_to_leave(view: View, row: VolumeGroup, now_ms: int) -> str:
         return CROWDED
     if why_cannot_start(view, row, row.primary) and is_failing(view, row):
         return "it could not start the tasks"
-    was_tried = any(one.cause == FAILING and now_ms < one.at_ms + TRIAL_MS for one in row.history)
-    is_due = not was_tried and any(_fails_here(view, row, *one) for one in _slots(view, row))
+    was_tried = any(
+        switch.cause == FAILING and now_ms < switch.at_ms + TRIAL_MS for switch in row.history
+    )
+    is_due = not was_tried and any(_fails_here(view, row, *slot) for slot in _slots(view, row))
     return FAILING if is_due else ""
 
 
@@ -81,7 +83,7 @@ def _fails_here(view: View, row: VolumeGroup, service: Service, slot: Slot) -> b
     else:
         is_waiting = slot.live.status.state < TaskState.RUNNING
     last = slot.dead[-2:]
-    return is_waiting and all(one.node_id == row.primary and is_failure(one) for one in last)
+    return is_waiting and all(task.node_id == row.primary and is_failure(task) for task in last)
 
 
 def _slots(view: View, row: VolumeGroup) -> Iterator[tuple[Service, Slot]]:
@@ -97,11 +99,13 @@ def _slots(view: View, row: VolumeGroup) -> Iterator[tuple[Service, Slot]]:
 def working_since_ms(view: View, row: VolumeGroup, now_ms: int) -> int | None:
     """Return since when all tasks with the group's volumes run; None unless all are healthy."""
     tasks = (slot.live or slot.latest for _, slot in _slots(view, row))
-    lasting = [one for one in tasks if one is None or one.status.state is not TaskState.COMPLETE]
-    well = [one for one in lasting if one and one.is_healthy and one.node_id == row.primary]
+    lasting = [
+        task for task in tasks if task is None or task.status.state is not TaskState.COMPLETE
+    ]
+    well = [task for task in lasting if task and task.is_healthy and task.node_id == row.primary]
     if len(well) < len(lasting) or row.takeover is not None:
         return None
-    return max((began_ms(one, now_ms) for one in well), default=None)
+    return max((began_ms(task, now_ms) for task in well), default=None)
 
 
 def is_failing(view: View, row: VolumeGroup) -> bool:

@@ -34,12 +34,15 @@ def prospect_of(view: View, row: VolumeGroup) -> Prospect:
 def last_retained(view: View, row: VolumeGroup) -> Switch | None:
     """Return the last takeover whose source is back with its data, if the present primary is lost
     and no node that is up has a copy."""
-    if not all(is_lost(view, one) for one in (row.primary, *whole_copies(view, row))):
+    if not all(is_lost(view, node_id) for node_id in (row.primary, *whole_copies(view, row))):
         return None
     since_ms = view.clock_ms - REPLACED_DAYS * 86_400_000
-    kept = takewhile(lambda one: one.cause != FAILBACK and one.at_ms > since_ms, row.history[::-1])
+    kept = takewhile(
+        lambda switch: switch.cause != FAILBACK and switch.at_ms > since_ms, row.history[::-1]
+    )
     return next(
-        (one for one in kept if one.is_measured and can_start_groups(view, one.source)), None
+        (switch for switch in kept if switch.is_measured and can_start_groups(view, switch.source)),
+        None,
     )
 
 
@@ -51,12 +54,14 @@ def writes_since(lost: Switch) -> str:
 
 def without_capacity(view: View, row: VolumeGroup) -> Prospect | None:
     """Return what helps if the group waits because its tasks fit on no standby; else None."""
-    copies = whole_copies(view, row) if row.takeover else [one.node_id for one in row.standbys]
-    nodes = sorted(one for one in copies if can_start_groups(view, one))
+    copies = (
+        whole_copies(view, row) if row.takeover else [standby.node_id for standby in row.standbys]
+    )
+    nodes = sorted(copy for copy in copies if can_start_groups(view, copy))
     if row.takeover and row.stream.sync in nodes:
         # Only this copy has all commits, and it cannot pass them on unless PostgreSQL runs there.
         nodes = [row.stream.sync]
-    lack = lack_everywhere(lack_of_capacity(view, row, one) for one in nodes)
+    lack = lack_everywhere(lack_of_capacity(view, row, node) for node in nodes)
     if not lack or (row.takeover and row.takeover.is_accepted):
         return None
     text = f"its standby cannot start the tasks, since {lack}"

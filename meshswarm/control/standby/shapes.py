@@ -45,7 +45,7 @@ from meshswarm.store.view import View
 def shape_groups(state: PassState) -> None:
     """Bring the volume groups in line with the specs, and stop the tasks whose volumes change."""
     wishes = wishes_in(state.view)
-    for wanted in (one for one in wishes.groups if not slots_to_carry(state.view, one)):
+    for wanted in (group for group in wishes.groups if not slots_to_carry(state.view, group)):
         rows = volume_groups_with(state.view, wanted)
         if not rows and not (wanted.is_joint and len(nodes_with(state, wanted)) > 1):
             _create(state, wanted)
@@ -68,7 +68,9 @@ def _gather(state: PassState, wanted: Wanted, leading: NodeId | None) -> None:
     holders = {name: holders_of(state, name) for name in plain}
     for node_id in sorted(set[NodeId]().union(*holders.values()) - {leading}):
         names = frozenset(name for name in plain if holders[name] == {node_id})
-        own = tuple(one for one in wanted.members if names.intersection(volumes_in(one, 1)))
+        own = tuple(
+            member for member in wanted.members if names.intersection(volumes_in(member, 1))
+        )
         if names:
             _create(state, evolve(wanted, names=names, members=own))
 
@@ -94,9 +96,9 @@ def stop_in_order(state: PassState, tasks: Sequence[Task]) -> None:
 
     mains = {task.service_id: main_of(task).service_id for task in tasks}
     needed = {
-        mains[one.id]
-        for one in filter(None, map(view.services.get, mains))
-        if any(mains[x] != mains[one.id] for x in mains.keys() & clients_of(view, one))
+        mains[service.id]
+        for service in filter(None, map(view.services.get, mains))
+        if any(mains[x] != mains[service.id] for x in mains.keys() & clients_of(view, service))
     }
     stop_tasks(state, [task for task in tasks if mains[task.service_id] not in needed] or tasks)
 
@@ -168,7 +170,9 @@ def _restored_beside(view: View, primary: NodeId, wanted: Wanted) -> list[str]:
 def _former_switches(view: View, services: Iterable[str]) -> tuple[Switch, ...]:
     """Return the last takeovers of these services' ended groups, the oldest first."""
     ended = (row for row in sorted_groups(view) if row.is_ended and {*row.services} & {*services})
-    found = {one.at_ms: one for row in ended for one in (*row.former_switches, *row.history)}
+    found = {
+        switch.at_ms: switch for row in ended for switch in (*row.former_switches, *row.history)
+    }
     return tuple(found[at_ms] for at_ms in sorted(found)[-MAX_HISTORY:])
 
 
@@ -184,31 +188,31 @@ def _joining(state: PassState, primary: NodeId, names: Iterable[str]) -> dict[st
 
 def _reshape(state: PassState, row: VolumeGroup, wishes: Wishes) -> None:
     """Change one group. A volume that no service mounts any more stays in it."""
-    own = [one for one in wishes.groups if not one.names.isdisjoint(row.volumes)]
+    own = [group for group in wishes.groups if not group.names.isdisjoint(row.volumes)]
     # Volumes that are to be copied in another way first leave the group, and then form a new one.
-    unlike = [one for one in own if one.policy.streams != row.policy.streams]
+    unlike = [wanted for wanted in own if wanted.policy.streams != row.policy.streams]
     own = [] if unlike else own
-    names = {name for one in own for name in one.names}
+    names = {name for wanted in own for name in wanted.names}
     leaving = {name for name in row.names if unlike or name in wishes.plain}
     led = [
-        (one, first)
-        for one in own
-        if (first := volume_groups_with(state.view, one)[0]).id != row.id
+        (wanted, first)
+        for wanted in own
+        if (first := volume_groups_with(state.view, wanted)[0]).id != row.id
     ]
-    for one, first in led:
-        if _can_join(state.view, row, first, one):
-            leaving |= one.names.intersection(row.names)
+    for wanted, first in led:
+        if _can_join(state.view, row, first, wanted):
+            leaving |= wanted.names.intersection(row.names)
     changes: dict[str, Change] = {}
     if not is_switching(row) and not is_being_restored(state.view, row):
-        new = names.difference(groups_by_volume(state.view), *(one.names for one, _ in led))
+        new = names.difference(groups_by_volume(state.view), *(wanted.names for wanted, _ in led))
         if not is_being_joined(state.view, row):
             new |= {name for name in names if row.changes.get(name) is Change.RELEASE}
         fits = len(new | row.volumes) <= (1 if row.policy.streams else MAX_VOLUMES)
-        if fits and not (new and any(slots_to_carry(state.view, one) for one in own)):
+        if fits and not (new and any(slots_to_carry(state.view, wanted) for wanted in own)):
             changes = _joining(state, row.primary, new)
         changes |= dict.fromkeys(sorted(leaving), Change.RELEASE)
     policy = own[0].policy if own else row.policy
-    members = {spec.name for one in own for spec in one.members}
+    members = {spec.name for wanted in own for spec in wanted.members}
     if len(led) == len(own):  # the leading group's tasks must not count as moving to their own node
         members &= set(row.services)
     services = tuple(sorted(members))
@@ -229,7 +233,9 @@ def _can_join(view: View, row: VolumeGroup, first: VolumeGroup, wanted: Wanted) 
     is_busy = first.moves_to or is_switching(first) or is_being_restored(view, first)
     others = (node for node in view.nodes.values() if node.id != row.primary)
     loses_copy = row.standbys and any(map(can_run(list(wanted.members)), others))
-    is_copied = not loses_copy or any(_is_ready(view, one.node_id) for one in first.standbys)
+    is_copied = not loses_copy or any(
+        _is_ready(view, standby.node_id) for standby in first.standbys
+    )
     fits = len(first.volumes | wanted.names) <= (1 if first.policy.streams else MAX_VOLUMES)
     is_near = first.primary == row.primary and not (primary.is_shutting_down or first.obstacle)
     return is_near and is_well and is_copied and fits and not is_busy and not has_own_snapshots(row)

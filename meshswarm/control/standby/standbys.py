@@ -51,15 +51,15 @@ def choose_standbys(state: PassState) -> None:
     for group_id, first in leaders_in(state.view).items():
         _follow(state, state.view.volume_sets[group_id], first)
     rows = sorted_groups(state.view)
-    copies = Counter(one.node_id for row in rows for one in row.standbys)
+    copies = Counter(standby.node_id for row in rows for standby in row.standbys)
     for row in rows:
         nodes, candidate = state.view.nodes, row.stream.candidate
-        before = {one.node_id for one in row.standbys}
+        before = {standby.node_id for standby in row.standbys}
         chosen = before & nodes.keys()
         if row.takeover is None:
             if not row.is_ended and row.primary in nodes and nodes[row.primary].state in ANSWERING:
                 chosen, candidate = _chosen(state, row, copies)
-            if chosen != before or not all(one in nodes for one in row.dropped):
+            if chosen != before or not all(node_id in nodes for node_id in row.dropped):
                 copies.update(chosen - before)
                 state.do(SetStandbys(id=row.id, node_ids=tuple(sorted(chosen))))
         if state.commands and needs_capacity(state.view, row):
@@ -131,12 +131,12 @@ def _chosen(
         left.remove(best[-1])
     targets = {row.moves_to, company_of(view, row)[1][0].moves_to}
     chosen = {node.id for node in best} | (targets & {node.id for node in able})
-    present = [one for one in row.standbys if one.node_id in view.nodes]
-    whole = {one.node_id for one in present if one.state is CopyState.WHOLE}
+    present = [standby for standby in row.standbys if standby.node_id in view.nodes]
+    whole = {standby.node_id for standby in present if standby.state is CopyState.WHOLE}
     if len(best) < row.policy.copies:
-        chosen |= {one.node_id for one in present}
+        chosen |= {standby.node_id for standby in present}
     elif not whole.issuperset(node.id for node in best):
-        chosen |= {one.node_id for one in present if _is_worth_keeping(view, row, one)}
+        chosen |= {standby.node_id for standby in present if _is_worth_keeping(view, row, standby)}
         chosen |= {copy.node_id for copy in present if _needs_only_difference(view, row, copy)}
     candidate = row.moves_to if row.moves_to in chosen else next((node.id for node in best), None)
     return {node_id for node_id in chosen if node_id is not None}, candidate
@@ -147,7 +147,11 @@ def _parting(view: View, row: VolumeGroup, nodes: list[Node]) -> dict[NodeId, tu
     whether it lacks the leading volume group's data."""
     company, (first, *_) = company_of(view, row)
     fits = can_run(list(company), streams=row.policy.streams)
-    near = () if first.id == row.id else (first.primary, *(one.node_id for one in first.standbys))
+    near = (
+        ()
+        if first.id == row.id
+        else (first.primary, *(standby.node_id for standby in first.standbys))
+    )
     return {x.id: (not fits(x), x.id not in near) for x in nodes}
 
 
@@ -169,15 +173,15 @@ def is_being_replaced(view: View, row: VolumeGroup, node_id: NodeId) -> bool:
     if own is None or primary is None or not row.names or _fails(primary):
         return False
     chosen, _ = _chosen(PassState(view, view.clock_ms), row, Counter())
-    nodes = (view.nodes[one] for one in chosen - {node_id})
+    nodes = (view.nodes[other] for other in chosen - {node_id})
     staying = (node for node in nodes if node.availability is not Availability.DRAIN)
     well = (
         x.id for x in staying if x.state is not NodeState.DOWN and not x.is_unhealthy_for_groups
     )
-    others = [row.standby(one) or Standby(node_id=one) for one in well]
-    if row.obstacle or any(one.state is CopyState.WHOLE for one in others):
+    others = [row.standby(other) or Standby(node_id=other) for other in well]
+    if row.obstacle or any(standby.state is CopyState.WHOLE for standby in others):
         return False
-    return any(not one.obstacle for one in others) and _is_worth_keeping(view, row, own)
+    return any(not standby.obstacle for standby in others) and _is_worth_keeping(view, row, own)
 
 
 def _is_worth_keeping(view: View, row: VolumeGroup, standby: Standby) -> bool:
@@ -205,7 +209,7 @@ def _needs_only_difference(view: View, row: VolumeGroup, standby: Standby) -> bo
 def _lacks_capacity_everywhere(view: View, row: VolumeGroup) -> bool:
     """Return whether the replacement of a copy lacks capacity too, so that more would fill all
     pools."""
-    nodes = (view.nodes.get(one.node_id) for one in row.standbys)
+    nodes = (view.nodes.get(standby.node_id) for standby in row.standbys)
     is_low = (node and is_open(node) and node.description.low_volume_pool for node in nodes)
     return sum(map(bool, is_low)) > row.policy.copies
 

@@ -95,7 +95,7 @@ def groups_rest(state: PassState) -> bool:
         or row.failback_epoch
         or row.stream.held_ms
         or archived_by_ms(view, row)
-        or any(one.obstacle for one in row.standbys)
+        or any(standby.obstacle for standby in row.standbys)
         for row in view.volume_sets.values()
     )
     are_well = (node.state in ANSWERING and not node.conditions for node in view.nodes.values())
@@ -107,7 +107,7 @@ def drive_takeovers(
 ) -> None:
     """Take the next steps for each volume group. `silent_ms` has the nodes that are down."""
     rows = sorted(state.view.volume_sets.values(), key=partial(turn_of, state.view))
-    for group_id in (one.id for one in rows):
+    for group_id in (group.id for group in rows):
         before = None
         while (row := state.view.volume_sets[group_id]) is not before and not row.is_ended:
             before = row
@@ -130,7 +130,7 @@ def drive_takeovers(
 def patience_ms(view: View, row: VolumeGroup, policy: LivenessPolicy) -> int:
     """Return how long the primary must be silent before a standby takes over."""
     primary = view.nodes.get(row.primary)
-    asked_ms = (round(1_000 * (one.task.lost_after_s or 0)) for one in members_of(view, row))
+    asked_ms = (round(1_000 * (member.task.lost_after_s or 0)) for member in members_of(view, row))
     restart_ms = primary.restart_ms if primary else 0
     return max(_fenced_ms(row, policy, restart_ms), policy.down_ms, *asked_ms)
 
@@ -169,7 +169,7 @@ def _replace_primary(
 def _is_unused(view: View, row: VolumeGroup) -> bool:
     """Return whether no service, job or task has one of the group's volumes."""
     wishes = wishes_in(view)
-    mounted = wishes.plain.union(*(one.names for one in wishes.groups))
+    mounted = wishes.plain.union(*(group.names for group in wishes.groups))
     return mounted.isdisjoint(row.volumes) and not tasks_using(view, row.primary, row.volumes)
 
 
@@ -207,7 +207,7 @@ def wait_of(view: View, row: VolumeGroup, takeover: Takeover) -> Wait | None:
         return Wait.FENCE
     if best is not None:
         return Wait.CONSENT
-    takers = [one.node_id for one in takers_of(view, row)]
+    takers = [standby.node_id for standby in takers_of(view, row)]
     needs_sync = row.policy.streams and not takeover.is_accepted
     return Wait.OFFER if (row.stream.sync in takers if needs_sync else takers) else Wait.COPY
 
@@ -239,18 +239,19 @@ def best_offer(view: View, row: VolumeGroup) -> tuple[NodeId, Offer] | None:
         fits = has_space and not lack_of_capacity(view, row, node_id)
         return order_of(offer.snapshot)[:2], is_bearable(view, row, offer), fits, node_id
 
-    offers = [(one.node_id, one.offer) for one in row.standbys if one.offer is not None]
+    offers = [(copy.node_id, copy.offer) for copy in row.standbys if copy.offer is not None]
     up = [(node_id, offer) for node_id, offer in offers if _is_up(view, node_id)]
-    up.sort(key=lambda one: worth(*one), reverse=True)
-    usable = (one for one in up if one is up[0] or is_bearable(view, row, one[1]))
-    return min(usable, key=lambda one: bool(why_cannot_start(view, row, one[0])), default=None)
+    up.sort(key=lambda pair: worth(*pair), reverse=True)
+    usable = (pair for pair in up if pair is up[0] or is_bearable(view, row, pair[1]))
+    return min(usable, key=lambda pair: bool(why_cannot_start(view, row, pair[0])), default=None)
 
 
 def _is_awaited(view: View, row: VolumeGroup) -> bool:
     """Return whether a standby that could take over may still offer a newer copy."""
     if (sync := row.standby(row.stream.sync)) and sync.offer and _is_up(view, sync.node_id):
         return False
-    return any(one.offer is None or not _is_up(view, one.node_id) for one in takers_of(view, row))
+    takers = takers_of(view, row)
+    return any(taker.offer is None or not _is_up(view, taker.node_id) for taker in takers)
 
 
 def _is_up(view: View, node_id: NodeId) -> bool:
@@ -268,7 +269,8 @@ def _may_seize(view: View, row: VolumeGroup, now_ms: int) -> bool:
     """
     primary = view.nodes[row.primary]
     is_ill = primary.is_unhealthy_for_groups and not primary.suffers(ConditionKind.STOPPING)
-    nodes = (view.nodes[one.node_id] for one in takers_of(view, row) if _is_new(row, one, now_ms))
+    takers = takers_of(view, row)
+    nodes = (view.nodes[taker.node_id] for taker in takers if _is_new(row, taker, now_ms))
     takers = (node for node in nodes if _takes_group(view, row, node))
     has_candidate = any(not node.description.low_volume_pool for node in takers)
     return is_ill and has_candidate and not _is_unused(view, row)
@@ -396,7 +398,7 @@ def _cannot_hand_over(view: View, row: VolumeGroup) -> bool:
     primary = view.nodes[row.primary]
     if gives_no_snapshot(primary, row):
         return True
-    is_copied = row.is_ready and any(one.state is CopyState.WHOLE for one in row.standbys)
+    is_copied = row.is_ready and any(standby.state is CopyState.WHOLE for standby in row.standbys)
     is_full = primary.suffers(ConditionKind.POOL) or primary.suffers(ConditionKind.DISK)
     return not is_copied and (is_full or not can_start_groups(view, row.primary))
 
@@ -415,11 +417,11 @@ def target_of(view: View, row: VolumeGroup) -> NodeId | None:
     is_lossy = primary.suffers(ConditionKind.LINK) and not row.failure
     is_last_chance = (primary.is_shutting_down or is_lossy) and not row.policy.streams
     states = (CopyState.WHOLE, CopyState.BEHIND) if is_last_chance else (CopyState.WHOLE,)
-    copies = (one for state in states for one in row.standbys if one.state is state)
-    nodes = (view.nodes.get(one.node_id) for one in copies)
+    copies = (standby for state in states for standby in row.standbys if standby.state is state)
+    nodes = (view.nodes.get(standby.node_id) for standby in copies)
     able = [node.id for node in nodes if node and _takes_group(view, row, node) and is_able(node)]
     able.sort(key=lambda to: (bool(lack_of_capacity(view, row, to)), not is_open(view.nodes[to])))
-    able.sort(key=lambda one: bool(why_cannot_start(view, row, one)))
+    able.sort(key=lambda node_id: bool(why_cannot_start(view, row, node_id)))
     if row.moves_to in able:
         return row.moves_to if _is_ready_to_follow(view, row, row.moves_to) else None
     takes_any = row.moves_to is None or primary.is_unhealthy_for_groups or primary.is_shutting_down
@@ -430,8 +432,10 @@ def target_of(view: View, row: VolumeGroup) -> NodeId | None:
 def _is_ready_to_follow(view: View, row: VolumeGroup, target: NodeId) -> bool:
     """Return whether the groups that follow this one are copied to the target, and checked."""
     first, *others = company_of(view, row)[1]
-    copies = (one.standby(target) for one in others if first.id == row.id)
-    return not any(one and one.state is CopyState.COPYING and not one.obstacle for one in copies)
+    copies = (group.standby(target) for group in others if first.id == row.id)
+    return not any(
+        copy and copy.state is CopyState.COPYING and not copy.obstacle for copy in copies
+    )
 
 
 def _seized_after_ms(view: View, row: VolumeGroup, takeover: Takeover, grace_ms: int) -> int:
@@ -459,7 +463,7 @@ def _hand_over(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:
     """Stop the tasks, and switch once the target has everything."""
     view, target = state.view, takeover.target
     assert target is not None, "only the takeover from a lost primary has no target"
-    grace_s = max((one.task.stop_grace_period_s for one in members_of(view, row)), default=0)
+    grace_s = max((member.task.stop_grace_period_s for member in members_of(view, row)), default=0)
     grace_ms = round(1_000 * grace_s)
     allowed_ms = STALL_MS + grace_ms
     standby = row.standby(target)

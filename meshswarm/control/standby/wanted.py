@@ -39,7 +39,7 @@ class Wanted:
     @property
     def is_joint(self) -> bool:
         """Return whether this is all data of a stack. It is gathered from several nodes."""
-        return any(one.standby and one.standby.is_joint for one in self.members)
+        return any(member.standby and member.standby.is_joint for member in self.members)
 
 
 @frozen(kw_only=True)
@@ -57,9 +57,11 @@ class Wishes:
         apart = [x for x in self.groups if x.parts and _stays_apart(view, x, is_released)]
         if not apart:
             return self
-        parts = [part for one in apart for part in one.parts]
-        bare = {name for one in apart for name in one.names}.difference(*(x.names for x in parts))
-        groups = [*(one for one in self.groups if not any(one is x for x in apart)), *parts]
+        parts = [part for wanted in apart for part in wanted.parts]
+        bare = {name for wanted in apart for name in wanted.names}.difference(
+            *(x.names for x in parts)
+        )
+        groups = [*(group for group in self.groups if not any(group is x for x in apart)), *parts]
         return evolve(self, groups=groups, plain=self.plain | bare)
 
 
@@ -88,10 +90,10 @@ def wishes_of(specs: Sequence[ServiceSpec], groups: Mapping[str, ColocatedGroup]
         parts = units_of(company, groups, by_affinity=False) if is_mixed else [unit]
         parts = [part for part in parts if any((x.name, slot) in own for x, slot in part)]
         for whole in _wanted([slot for part in parts for slot in part]):
-            several = tuple(one for part in parts for one in _wanted(part) if len(parts) > 1)
+            several = tuple(wanted for part in parts for wanted in _wanted(part) if len(parts) > 1)
             wanted.append(evolve(whole, company=company, parts=several))
     mounted = {name for spec in able for slot in slots_in(spec) for name in volumes_in(spec, slot)}
-    plain = frozenset(mounted).difference(*(one.names for one in wanted))
+    plain = frozenset(mounted).difference(*(label.names for label in wanted))
     return Wishes(groups=wanted, plain=plain, units=wanted)
 
 
@@ -138,7 +140,9 @@ def volume_groups_with(view: View, wanted: Wanted) -> list[VolumeGroup]:
     rows = {row.id: row for row in map(groups_by_volume(view).get, wanted.names) if row}
 
     def rank(row: VolumeGroup) -> tuple[object, ...]:
-        users = (one for one in wanted.members if row.volumes.intersection(volumes_in(one, 1)))
+        users = (
+            member for member in wanted.members if row.volumes.intersection(volumes_in(member, 1))
+        )
         # PostgreSQL is copied only while it runs, so it cannot move to a service that it needs.
         stays = any(map(partners_of, users)) == row.policy.streams
         is_alike, own = row.policy.streams == wanted.policy.streams, wanted.names & {*row.names}
@@ -149,13 +153,15 @@ def volume_groups_with(view: View, wanted: Wanted) -> list[VolumeGroup]:
 
 def company_of(view: View, row: VolumeGroup) -> tuple[tuple[ServiceSpec, ...], list[VolumeGroup]]:
     """Return the services of the group's unit in `units_of`, and its groups, the leader first."""
-    unit = next((one for one in wishes_in(view).units if not one.names.isdisjoint(row.names)), None)
+    unit = next(
+        (wanted for wanted in wishes_in(view).units if not wanted.names.isdisjoint(row.names)), None
+    )
     return ((), [row]) if unit is None else (unit.company, volume_groups_with(view, unit))
 
 
 def leaders_in(view: View) -> dict[str, VolumeGroup]:
     """Return, by their ids, which volume group the other groups must follow to its node."""
-    units = (one for one in wishes_in(view).units if not slots_to_carry(view, one))
+    units = (wanted for wanted in wishes_in(view).units if not slots_to_carry(view, wanted))
     rows = (volume_groups_with(view, unit) for unit in units)
     return {row.id: some[0] for some in rows for row in some[1:]}
 
@@ -170,16 +176,20 @@ def is_being_joined(view: View, row: VolumeGroup) -> bool:
     """Return whether the group has just reached its leading group, or is merging with it."""
     groups = wishes_in(view).groups if row.changes or is_switching(row) else ()
     firsts = (
-        volume_groups_with(view, one)[0] for one in groups if not one.names.isdisjoint(row.volumes)
+        volume_groups_with(view, group)[0]
+        for group in groups
+        if not group.names.isdisjoint(row.volumes)
     )
     return any(first.id != row.id and first.primary == row.primary for first in firsts)
 
 
 def volumes_in(spec: ServiceSpec, slot: int) -> list[str]:
     """Return the slot's volumes that can be in a group: named ones that the engine itself keeps."""
-    mounts = (one for one in spec.task.mounts if one.kind is MountKind.VOLUME and one.source)
-    own = (one for one in mounts if not is_shared(one) and not one.driver_options)
-    names = (name_for(one.source or "", spec.name, str(slot)) for one in own)
+    mounts = (
+        mount for mount in spec.task.mounts if mount.kind is MountKind.VOLUME and mount.source
+    )
+    own = (mount for mount in mounts if not is_shared(mount) and not mount.driver_options)
+    names = (name_for(mount.source or "", spec.name, str(slot)) for mount in own)
     return [name for name in names if NAME.fullmatch(name)]
 
 

@@ -87,10 +87,14 @@ def _group_home(
     if data := data_of(view, group):
         # There are several nodes only if the members ran apart before they formed a group.
         suited = suits(spec) or bool
-        able = [one for one in data if not is_lost(view, one) and suited(view.nodes[one])]
+        able = [
+            node_id
+            for node_id in data
+            if not is_lost(view, node_id) and suited(view.nodes[node_id])
+        ]
         node_id = min(able or data)
         nodes = frozenset((node_id,))
-        places = tuple((one, nodes) for one in data[node_id])
+        places = tuple((volume, nodes) for volume in data[node_id])
         home = Home(places=places, nodes=nodes, is_firm=True, is_own=True, company=company)
         return _with_transfer(view, home) if view.volume_sets else home
     in_use = node_in_use(state, group, name)
@@ -106,7 +110,7 @@ def _data_home(state: PassState, service: Service, slot: int, spec: TaskSpec) ->
     sidecars = sidecars_of(state.view, service.spec.name)
     if not sidecars:
         return own
-    theirs = (_own_home(state, one, slot, one.spec.task) for one in sidecars)
+    theirs = (_own_home(state, sidecar, slot, sidecar.spec.task) for sidecar in sidecars)
     homes = [home for home in (own, *theirs) if home is not None]
     homes = [home for home in homes if home.is_firm] or homes
     if not homes:
@@ -166,7 +170,7 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
         return _with_pool(view, [service.spec])
     nodes = frozenset.intersection(*found.values())
     is_firm = is_used and any(volumes[name] for name in found)
-    is_firm |= is_used and any(awaits_restore(view, one) for one in nodes)
+    is_firm |= is_used and any(awaits_restore(view, node_id) for node_id in nodes)
     places = tuple(sorted(found.items()))
     home = Home(places=places, nodes=nodes, is_firm=is_firm, is_own=is_own, unnamed=unnamed)
     # a task has only one lease
@@ -184,7 +188,9 @@ def _with_pool(view: View, specs: Sequence[ServiceSpec]) -> Home | None:
     if not any(spec.standby for spec in specs):
         return None
     able = list(filter(can_run(list(specs)), view.nodes.values()))
-    vital = [one for one in able if len(able) == 2 and is_only_manager(view, one) and is_open(one)]
+    vital = [
+        node for node in able if len(able) == 2 and is_only_manager(view, node) and is_open(node)
+    ]
     nodes = frozenset(node.id for node in [x for x in vital or able if not x.conditions] or able)
     return Home(places=(), nodes=nodes, is_firm=False, is_own=False) if nodes else None
 
@@ -295,13 +301,17 @@ def why_not_home(
         return f"it waits for {home.transfer}"
     if not home.nodes:
         places = "; ".join(f"{volume} on {_names(view, on)}" for volume, on in home.places)
-        lost = [(volume, on) for volume, on in home.places if all(is_lost(view, one) for one in on)]
+        lost = [
+            (volume, on)
+            for volume, on in home.places
+            if all(is_lost(view, node_id) for node_id in on)
+        ]
         way_out = "; to begin with an empty volume, give one of them another name"
         if lost:
             way_out = _way_out(view, (lost[0][0],), lost[0][1])
         return f"no node has all of its volumes: {places}{way_out}"
     unit, against = single(view, name, spec), list[str]()
-    for node_id in sorted(home.nodes, key=lambda one: name_of(view, one)):
+    for node_id in sorted(home.nodes, key=lambda node_id: name_of(view, node_id)):
         node = view.nodes.get(node_id)
         found: Refusal | str | None = "has left the cluster"
         if node is not None:
@@ -351,17 +361,19 @@ def _in_volume_groups_of_node(view: View, task: Task) -> tuple[str, ...]:
     service, volume_groups = view.services.get(task.service_id), groups_by_volume(view)
     names = data_for(service.spec, view.spec_of(task).task, slot_of(task)) if service else ()
     return tuple(
-        one
-        for one in sorted(names)
-        if one in volume_groups and volume_groups[one].primary == task.node_id
+        name
+        for name in sorted(names)
+        if name in volume_groups and volume_groups[name].primary == task.node_id
     )
 
 
 def move_advice(view: View, volumes: Sequence[str], node: str) -> str:
     """Return how a user takes these volumes off the named node; "" if all are unnamed."""
-    if paths := [one for one in volumes if is_path(one)]:
+    if paths := [volume for volume in volumes if is_path(volume)]:
         return f"copy {paths[0]} to another node, as `meshswarm help volumes` says"
-    named = [one for one in volumes if one not in view.held_volumes]  # slots stand for unnamed ones
+    named = [
+        volume for volume in volumes if volume not in view.held_volumes
+    ]  # slots stand for unnamed ones
     return f"meshswarm volume move {named[0]} --from {node} --to NODE" if named else ""
 
 
@@ -384,10 +396,10 @@ def _way_out(view: View, volumes: Sequence[str], nodes: Iterable[NodeId]) -> str
     Data is given up only for nodes that are lost. A node that takes no new tasks still has it.
     """
     nodes = sorted(nodes)
-    closed = [name_of(view, one) for one in nodes if _is_closed(view, one)]
+    closed = [name_of(view, node_id) for node_id in nodes if _is_closed(view, node_id)]
     if closed:
         return f"; to start it there: meshswarm node activate {' '.join(closed)}"
-    if all(is_lost(view, one) for one in nodes):
+    if all(is_lost(view, node_id) for node_id in nodes):
         if (row := group_among(view, volumes, nodes)) is not None:
             return f"; {prospect_of(view, row)}"
         return f"; to start it without that data: {forget_command(view, volumes, nodes)}"
@@ -402,9 +414,9 @@ def _is_closed(view: View, node_id: NodeId) -> bool:
 
 def forget_command(view: View, volumes: Iterable[str], nodes: Iterable[NodeId]) -> str:
     """Return the command with which a user gives up these volumes on these lost nodes."""
-    options = [f"--node {name_of(view, one)}" for one in sorted(nodes)]
+    options = [f"--node {name_of(view, node_id)}" for node_id in sorted(nodes)]
     return f"meshswarm volume forget {' '.join([*map(shlex.quote, sorted(volumes)), *options])}"
 
 
 def _names(view: View, nodes: Iterable[NodeId]) -> str:
-    return ", ".join(sorted(name_of(view, one) for one in nodes))
+    return ", ".join(sorted(name_of(view, node_id) for node_id in nodes))

@@ -47,9 +47,9 @@ def volumes_of(spec: TaskSpec) -> dict[str, bool]:
     so no task starts on an empty one.
     """
     return {
-        one.source: not one.external
-        for one in spec.mounts
-        if one.kind is MountKind.VOLUME and one.source and not is_shared(one)
+        mount.source: not mount.external
+        for mount in spec.mounts
+        if mount.kind is MountKind.VOLUME and mount.source and not is_shared(mount)
     }
 
 
@@ -58,7 +58,7 @@ def volumes_for(spec: TaskSpec, service: str, slot: str) -> dict[str, bool]:
 
     `service` is the name of the task's service.
     """
-    return {name_for(one, service, slot): waits for one, waits in volumes_of(spec).items()}
+    return {name_for(name, service, slot): waits for name, waits in volumes_of(spec).items()}
 
 
 def data_for(service: ServiceSpec, spec: TaskSpec, slot: str) -> dict[str, bool]:
@@ -74,8 +74,8 @@ def data_for(service: ServiceSpec, spec: TaskSpec, slot: str) -> dict[str, bool]
 def shares_volume(old: TaskSpec, new: TaskSpec, service: str, slot: str) -> bool:
     """Return whether two tasks of a slot would share a volume that one of them may write to, if
     they ran on one node."""
-    mounts = (one for one in (*old.mounts, *new.mounts) if one.source and not one.read_only)
-    written = {name_for(one.source or "", service, slot) for one in mounts}
+    mounts = (mount for mount in (*old.mounts, *new.mounts) if mount.source and not mount.read_only)
+    written = {name_for(mount.source or "", service, slot) for mount in mounts}
     both = volumes_for(old, service, slot).keys() & volumes_for(new, service, slot).keys()
     return bool(both & written)
 

@@ -18,7 +18,9 @@ def locked_nodes(view: View, spec: TaskSpec, service: str, slot: int) -> frozens
     if not view.volume_transfers or not spec.mounts:
         return UNLOCKED
     rows = unfinished(view)
-    return frozenset(one for row in rows for one in _locked_by(view, row, spec, service, slot))
+    return frozenset(
+        node_id for row in rows for node_id in _locked_by(view, row, spec, service, slot)
+    )
 
 
 def _locked_by(

@@ -27,8 +27,8 @@ class VolumeUsers:
         if self._held_in is not view.held_volumes:
             self._held_in, self._held = view.held_volumes, {}
             for row in view.held_volumes.values():
-                for one in places_of(row):
-                    self._held.setdefault(one, []).append(row)
+                for place in places_of(row):
+                    self._held.setdefault(place, []).append(row)
         return self._held.get(name, ())
 
     def mounting(self, view: View, name: str) -> Sequence[ServiceId]:

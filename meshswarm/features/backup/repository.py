@@ -54,7 +54,7 @@ async def open_for(restic: Restic, series: str) -> Opened:
     except NotFound:
         await restic.output("init")
         repository_id, is_new = await identify(restic), True
-    if not is_new and any(one.series != series for one in await snapshots(restic)):
+    if not is_new and any(snapshot.series != series for snapshot in await snapshots(restic)):
         raise Conflict(
             f"{url} has the backups of another cluster",
             hint="choose another folder or bucket; to bring that cluster back, run "
@@ -69,7 +69,7 @@ async def open_for(restic: Restic, series: str) -> Opened:
         with in_memory(password) as file:
             await restic.output("key", "add", f"--new-password-file={file}", f"--user={MARK}")
         keys = await nodes.read("key", "list")
-    access = evolve(access, key_hint=next(one["id"] for one in keys if one["current"]))
+    access = evolve(access, key_hint=next(key["id"] for key in keys if key["current"]))
     return Opened(repository=access, repository_id=repository_id, is_new=is_new)
 
 
@@ -87,7 +87,8 @@ async def snapshots(restic: Restic, *tags: str, superseded: int = 0) -> list[Rep
     listing = Listing(superseded)
     arguments = ("snapshots", f"--tag={','.join((MARK, *tags))}")
     await restic.read_each(
-        lambda one: listing.add(snapshot_of(one["id"], one["tags"], one["time"])), *arguments
+        lambda found: listing.add(snapshot_of(found["id"], found["tags"], found["time"])),
+        *arguments,
     )
     return listing.snapshots
 
@@ -123,8 +124,8 @@ async def save_path(
 
 
 def _exclusions(path: Path, skipped: Sequence[str]) -> list[str]:
-    places = (path.resolve() / one for one in skipped)
-    return [f"--exclude={literal(one)}{'/*' if one.is_dir() else ''}" for one in places]
+    places = (path.resolve() / pattern for pattern in skipped)
+    return [f"--exclude={literal(place)}{'/*' if place.is_dir() else ''}" for place in places]
 
 
 async def save_stream(
@@ -146,7 +147,7 @@ async def save_stream(
 
 
 def _saving(part: Part, tags: Sequence[str]) -> tuple[str, ...]:
-    marks = (f"--tag={one}" for one in (*tags, tag_of(part)))
+    marks = (f"--tag={tag}" for tag in (*tags, tag_of(part)))
     return ("backup", "--json", "--quiet", f"--host={part.node or MARK}", *marks)
 
 
@@ -171,6 +172,6 @@ async def break_locks(restic: Restic, dead_hosts: Collection[str]) -> None:
     found = await locks(restic)
     if not 0 < len(found) <= MAX_LOCKS:
         return
-    holders = {(await restic.read("cat", "lock", one))["hostname"] for one in found}
+    holders = {(await restic.read("cat", "lock", path))["hostname"] for path in found}
     if holders.issubset(dead_hosts):
         await restic.output("unlock", "--remove-all")

@@ -104,8 +104,8 @@ class Restic:
         async with self.running("--no-lock", "--json", *arguments) as process:
             async for piece in pieces_of(process):
                 objects, rest = _leading_objects(rest + decoder.decode(piece))
-                for one in objects:
-                    take(one)
+                for found in objects:
+                    take(found)
                 if len(rest) > MAX_OBJECT_BYTES:
                     raise Conflict(f"an entry of restic's list is too long: {rest[:100]!r}")
         if rest.strip() not in ("]", "[]", "null"):
@@ -226,7 +226,7 @@ class _Errors:
         rest = b""
         while piece := await process.stderr.read(PIECE_BYTES):
             *lines, rest = (rest[-PIECE_BYTES:] + piece).split(b"\n")
-            for line in filter(None, (plain_line(one.decode(errors="replace")) for one in lines)):
+            for line in filter(None, (plain_line(line.decode(errors="replace")) for line in lines)):
                 if line.startswith(('{"message_type":"error"', "error:")):
                     if await asyncio.to_thread(self._has_vanished, _message(line)):
                         continue
@@ -270,10 +270,10 @@ class _Errors:
         """Return the line that says best what went wrong."""
         if self.of_ssh:
             return plain_line(self.of_ssh)[:QUOTED]
-        lines = [_message(one) for one in self._lines if not _RETRY.match(one)]
-        lines = [one for one in lines if "context canceled" not in one]
+        lines = [_message(line) for line in self._lines if not _RETRY.match(line)]
+        lines = [line for line in lines if "context canceled" not in line]
         marks = ("subprocess ssh:", "ignoring error", "error", "Fatal:")
-        best = (one for mark in marks for one in lines if one.startswith(mark))
+        best = (line for mark in marks for line in lines if line.startswith(mark))
         said = next(best, self._cause or (lines[0] if lines else ""))
         return shown(said.removeprefix("Fatal: ").removeprefix("subprocess "))[:QUOTED]
 

@@ -88,13 +88,13 @@ class Projects:
         with suppress(TimeoutError, MeshswarmError):  # the last answer holds until the next look
             async with asyncio.timeout(LOOK_S):
                 self._writers = await self._looks.run(self._engine.writers)
-        second = [one for one in self._writers if one.is_second]
+        second = [writer for writer in self._writers if writer.is_second]
         others = (x for x in self._writers if not x.is_second and x.project not in self._halted)
-        doubles = [one for one in others if self._has_stack(one.project)]
+        doubles = [writer for writer in others if self._has_stack(writer.project)]
         return evolve(
             facts,
-            second_writers={one.name: one.service for one in second[:MAX_WRITERS]},
-            compose_doubles={one.name: one.service for one in doubles[:MAX_WRITERS]},
+            second_writers={writer.name: writer.service for writer in second[:MAX_WRITERS]},
+            compose_doubles={writer.name: writer.service for writer in doubles[:MAX_WRITERS]},
         )
 
     async def run(self) -> None:
@@ -147,7 +147,7 @@ class Projects:
             yield Chunk()
             await asyncio.Event().wait()
         finally:
-            if not any(one.is_running for wave in handover.waves for one in wave):
+            if not any(container.is_running for wave in handover.waves for container in wave):
                 self._forget(handover)
             if self._halted.get(handover.project) is handover:
                 self._abandoned.put_nowait(handover)
@@ -174,14 +174,18 @@ class Projects:
     async def _remove(self, request: Request) -> Reply:
         handover = await self._checked(request)
         self._forget(handover)
-        await self._each(self._engine.discard, [one for wave in handover.waves for one in wave])
+        await self._each(
+            self._engine.discard, [container for wave in handover.waves for container in wave]
+        )
         return Reply(None)
 
     async def _checked(self, request: Request) -> Handover:
         """Return the request. Raises `Conflict` unless it names the project's containers."""
         handover: Handover = codec.structure(request.body, Handover, lenient=True)
         present = await self._calls.run(self._engine.of_project, handover.project)
-        if {one.id for one in present} != {one.id for wave in handover.waves for one in wave}:
+        if {container.id for container in present} != {
+            container.id for wave in handover.waves for container in wave
+        }:
             raise Conflict(f"the containers of the project {handover.project} have changed")
         return handover
 
@@ -190,7 +194,9 @@ class Projects:
     ) -> None:
         try:
             async with asyncio.TaskGroup() as group:
-                for one in wave:
-                    group.create_task(self._calls.finish(work, one), name=f"move {one.name}")
+                for container in wave:
+                    group.create_task(
+                        self._calls.finish(work, container), name=f"move {container.name}"
+                    )
         except ExceptionGroup as errors:
             raise first_of(errors) from errors

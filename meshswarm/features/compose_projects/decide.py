@@ -36,34 +36,36 @@ class OldProject:
     @property
     def is_running(self) -> bool:
         """Whether one of its containers runs."""
-        return any(one.is_running for one in self.sight.containers)
+        return any(container.is_running for container in self.sight.containers)
 
     @property
     def has_unnamed(self) -> bool:
         """Whether it has unnamed volumes, which can only be found through its containers."""
-        return any("" in one.written.values() for one, _ in self.pairs())
+        return any("" in container.written.values() for container, _ in self.pairs())
 
     @property
     def needs_consent(self) -> bool:
         """Whether its containers must go. A stopped one keeps a volume from getting a standby."""
-        return self.is_running or any(one.standby for one in self.stack.services)
+        return self.is_running or any(service.standby for service in self.stack.services)
 
     def pairs(self) -> Iterator[tuple[OldContainer, ServiceSpec]]:
         """Yield each container that has a successor, with its service."""
         specs = {spec.name: spec for spec in self.stack.services}
-        for one in self.sight.containers:
-            if spec := specs.get(f"{self.stack.name}_{one.service}"):
-                yield one, spec
+        for container in self.sight.containers:
+            if spec := specs.get(f"{self.stack.name}_{container.service}"):
+                yield container, spec
 
     def handover(self) -> Handover:
         """Return the containers in the order of `depends_on`."""
-        needs = {x.name: [one.service for one in x.depends_on] for x in self.stack.services}
+        needs = {
+            x.name: [dependency.service for dependency in x.depends_on] for x in self.stack.services
+        }
         depths: dict[str, int] = {}
         for name in TopologicalSorter(needs).static_order():
-            depths[name] = 1 + max((depths[one] for one in needs.get(name, ())), default=0)
+            depths[name] = 1 + max((depths[needed] for needed in needs.get(name, ())), default=0)
 
-        def depth(one: OldContainer) -> int:
-            return depths.get(f"{self.stack.name}_{one.service}", 0)
+        def depth(container: OldContainer) -> int:
+            return depths.get(f"{self.stack.name}_{container.service}", 0)
 
         waves = groupby(sorted(self.sight.containers, key=depth), depth)
         return Handover(project=self.stack.name, waves=tuple(tuple(some) for _, some in waves))
@@ -71,14 +73,22 @@ class OldProject:
     def bindings(self) -> list[BindPaths]:
         """Return the commands that bind each slot to the data of its container."""
         found = []
-        for one, spec in self.pairs():
-            kept = sorted(data_for(spec, spec.task, str(one.number)).keys() & one.written.values())
-            has_unnamed = any(_source(spec, at) == was == "" for at, was in one.written.items())
-            if (kept or has_unnamed) and not spec.mode.is_global and one.number <= spec.replicas:
+        for container, spec in self.pairs():
+            kept = sorted(
+                data_for(spec, spec.task, str(container.number)).keys() & container.written.values()
+            )
+            has_unnamed = any(
+                _source(spec, at) == was == "" for at, was in container.written.items()
+            )
+            if (
+                (kept or has_unnamed)
+                and not spec.mode.is_global
+                and container.number <= spec.replicas
+            ):
                 found.append(
                     BindPaths(
                         service=spec.name,
-                        slot=one.number,
+                        slot=container.number,
                         node_id=self.node.id,
                         paths=tuple(filter(is_path, kept)),
                         volumes=tuple(filterfalse(is_path, kept)),
@@ -90,15 +100,15 @@ class OldProject:
     def __str__(self) -> str:
         containers = self.sight.containers
         data = {
-            was or f"the unnamed volume at {at} of {one.service}"
-            for one, _ in self.pairs()
-            for at, was in one.written.items()
+            was or f"the unnamed volume at {at} of {container.service}"
+            for container, _ in self.pairs()
+            for at, was in container.written.items()
         }
         folder = f" from {containers[0].folder}" if containers[0].folder else ""
         return (
             f"Docker Compose {'runs' if self.is_running else 'ran'} {self.stack.name} on "
             f"{self.node.name}{folder}: the stack replaces "
-            f"{listed([one.name for one in containers], most=10)}"
+            f"{listed([container.name for container in containers], most=10)}"
             + (f", and takes over {listed(sorted(data), most=10)}" if data else "")
         )
 
@@ -114,13 +124,16 @@ def old_project(view: View, stack: StackSpec, sights: Mapping[NodeId, Sight]) ->
         if x.id in sights
     )
     found: dict[str, OldProject] = {}
-    for one in sorted((one for one in seen if any(one.pairs())), key=lambda x: any(_unsuited(x))):
-        found.setdefault(one.sight.containers[0].id, one)  # nodes may share an engine
-    running = [one for one in found.values() if one.is_running]
-    meant = running or [one for one in found.values() if one.has_unnamed]
+    for project in sorted(
+        (project for project in seen if any(project.pairs())), key=lambda x: any(_unsuited(x))
+    ):
+        found.setdefault(project.sight.containers[0].id, project)  # nodes may share an engine
+    running = [project for project in found.values() if project.is_running]
+    meant = running or [project for project in found.values() if project.has_unnamed]
     if len(meant) > 1:
         raise Conflict(
-            f"Docker Compose has {stack.name} on {listed([one.node.name for one in meant])}",
+            f"Docker Compose has {stack.name} on "
+            f"{listed([project.node.name for project in meant])}",
             hint="remove all but the one that moves in, or choose another name with -p NAME",
         )
     meant = meant or list(found.values())
@@ -134,36 +147,39 @@ def obstacles(
 
     `sent` has the client's files that the deploy copies, by service name and mount target.
     """
-    paired = {one.id for one, _ in old.pairs()}
-    for one in (x for x in old.sight.containers if x.is_running and x.id not in paired):
-        yield f"{one.name} runs, but this deploy lacks {one.service}: add its --profile, or stop it"
+    paired = {old_container.id for old_container, _ in old.pairs()}
+    for container in (x for x in old.sight.containers if x.is_running and x.id not in paired):
+        yield (
+            f"{container.name} runs, but this deploy lacks {container.service}: "
+            "add its --profile, or stop it"
+        )
     yield from _unsuited(old)
     if old.node.availability is Availability.DRAIN and old.bindings():
         yield f"the node with the data is drained: meshswarm node activate {old.node.name}"
     yield from _unlike(view, old)
     held = {pair for row in view.held_volumes.values() for pair in places_of(row).items()}
-    for one, spec in old.pairs():
-        for at, was in one.written.items():
+    for container, spec in old.pairs():
+        for at, was in container.written.items():
             now = _source(spec, at)
             places = sorted(on for name, on in held if name == now and not is_path(name))
             if (spec.name, at) in sent:
                 if sent[spec.name, at] != old.sight.looks.get(was):
-                    yield f"{one.name} writes to {was}: deploy from there, on {old.node.name}"
+                    yield f"{container.name} writes to {was}: deploy from there, on {old.node.name}"
             elif now != was:
                 yield (
-                    f"{one.name} has {was or 'an unnamed volume'} at {at}, but the file has "
+                    f"{container.name} has {was or 'an unnamed volume'} at {at}, but the file has "
                     f"{now or 'no named volume'} there: move in with the file that Compose runs"
                 )
             for node in (name_of(view, on) for on in places if on != old.node.id):
                 yield f"the cluster has other data in {now} on {node}; {way_to_clear(now, node)}"
-            given = given_name(spec.name, at, one.number)
+            given = given_name(spec.name, at, container.number)
             for on in sorted(on for name, on in held if name == given and not was):
-                yield earlier_copy(f"{one.name}:{at}", given, name_of(view, on))
+                yield earlier_copy(f"{container.name}:{at}", given, name_of(view, on))
 
 
 def file_obstacles(view: View, old: OldProject, sights: Mapping[NodeId, Sight]) -> Iterator[str]:
     """Yield an obstacle for each node that may get a task, and would reject it for its files."""
-    bound = {one.service for one in old.bindings()}
+    bound = {bind.service for bind in old.bindings()}
 
     def may_get(node: Node, spec: ServiceSpec) -> bool:
         if spec.name in bound and spec.replicas == 1:
@@ -173,7 +189,11 @@ def file_obstacles(view: View, old: OldProject, sights: Mapping[NodeId, Sight]) 
 
     for node in view.sorted_nodes():
         why = sights[node.id].files_obstacle if node.id in sights else ""
-        specs = (one for one in old.stack.services if one.task.files and may_get(node, one))
+        specs = (
+            service
+            for service in old.stack.services
+            if service.task.files and may_get(node, service)
+        )
         if why and (spec := next(specs, None)):
             yield f"{spec.name} cannot start on {node.name}: {why}"
 
@@ -185,9 +205,9 @@ def standby_obstacles(
 
     `compose run` leaves such containers, and they keep a volume from getting its standby.
     """
-    replaced = {one.id for one in old.sight.containers}
+    replaced = {container.id for container in old.sight.containers}
     for node_id, sight in sights.items():
-        leaving = {one.name for one in sight.containers if one.id in replaced}
+        leaving = {container.name for container in sight.containers if container.id in replaced}
         for volume in volumes:
             if others := sorted(sight.users.get(volume, {}).keys() - leaving):
                 yield (
@@ -215,32 +235,39 @@ def way_to_clear(volume: str, node: str) -> str:
 
 def _unlike(view: View, old: OldProject) -> Iterator[str]:
     """Yield an obstacle for each container whose data would get no task, or a newer image."""
-    for one, spec in old.pairs():
-        if one.number > spec.replicas and "" in one.written.values():
-            yield f"{one.name} has an unnamed volume: add --scale {one.service}={one.number}"
-    for one, spec in with_other_images(view, old):
+    for container, spec in old.pairs():
+        if container.number > spec.replicas and "" in container.written.values():
+            yield (
+                f"{container.name} has an unnamed volume: "
+                f"add --scale {container.service}={container.number}"
+            )
+    for container, spec in with_other_images(view, old):
         # `--pull never` would run the image that the engine has under the name now.
-        place = old.node.name if one.is_outdated else "the registry"
-        way = "" if one.is_outdated else "add --pull never, or "
+        place = old.node.name if container.is_outdated else "the registry"
+        way = "" if container.is_outdated else "add --pull never, or "
         yield (
             f"{place} has a newer {spec.task.image}, which may convert the data of "
-            f"{one.name} for good: {way}update it under Compose first"
+            f"{container.name} for good: {way}update it under Compose first"
         )
 
 
 def with_other_images(view: View, old: OldProject) -> Iterator[tuple[OldContainer, ServiceSpec]]:
     """Yield each container whose data may get another image, with its service."""
-    for one, spec in old.pairs():
+    for container, spec in old.pairs():
         digest = spec.task.image_digest
-        is_other = one.digests and digest not in one.digests if digest else one.is_outdated
-        is_known = digest in view.images or one.id in old.same_images
-        if is_other and not is_known and one.written and old.is_running:
-            yield one, spec
+        is_other = (
+            container.digests and digest not in container.digests
+            if digest
+            else container.is_outdated
+        )
+        is_known = digest in view.images or container.id in old.same_images
+        if is_other and not is_known and container.written and old.is_running:
+            yield container, spec
 
 
 def _unsuited(old: OldProject) -> Iterator[str]:
-    bound = {one.service for one in old.bindings()}
-    for spec in (one for one in old.stack.services if one.name in bound):
+    bound = {bind.service for bind in old.bindings()}
+    for spec in (service for service in old.stack.services if service.name in bound):
         if (suited := suits(spec.task)) and not suited(old.node):
             yield f"{spec.name} may not run on {old.node.name}, which has its data"
 
@@ -250,4 +277,4 @@ def _source(spec: ServiceSpec, target: str) -> str:
     mounts = (
         x for x in spec.task.mounts if x.target == target and not has_given_name(spec.name, x)
     )
-    return next((path_of(one) or one.source or "" for one in mounts), "")
+    return next((path_of(mount) or mount.source or "" for mount in mounts), "")

@@ -44,7 +44,9 @@ class ProjectEngine(Engine):
     def sight(self, question: Question) -> Sight:
         """Return what the engine has of the project and the volumes."""
         containers = self.of_project(question.project) if question.project else []
-        paths = {path for one in containers for path in one.written.values() if is_path(path)}
+        paths = {
+            path for container in containers for path in container.written.values() if is_path(path)
+        }
         looks = {path: self._look(path, path) for path in paths}
         looks |= dict.fromkeys(question.volumes, PathLook(content=Content.NOTHING))
         users: dict[str, dict[str, str]] = {}
@@ -53,12 +55,14 @@ class ProjectEngine(Engine):
             if folders.is_plain(volume):
                 looks[name] = self._look(volume["Mountpoint"], volume["CreatedAt"])
             users[name] = {
-                one["Names"][0].lstrip("/"): labels.get(f"{COMPOSE}.project", "")
-                for one in self.containers({"volume": [name]})[:MAX_ITEMS]
-                if f"{PREFIX}cluster" not in (labels := one.get("Labels") or {})
+                container["Names"][0].lstrip("/"): labels.get(f"{COMPOSE}.project", "")
+                for container in self.containers({"volume": [name]})[:MAX_ITEMS]
+                if f"{PREFIX}cluster" not in (labels := container.get("Labels") or {})
             }
         own = [f"{PREFIX}node={self._node_id}", f"com.docker.stack.namespace={question.project}"]
-        services = {one["Labels"][f"{PREFIX}service"] for one in self.containers({"label": own})}
+        services = {
+            container["Labels"][f"{PREFIX}service"] for container in self.containers({"label": own})
+        }
         return Sight(
             containers=tuple(containers), looks=looks, users=users, services=tuple(sorted(services))
         )
@@ -76,14 +80,18 @@ class ProjectEngine(Engine):
         listed = self.containers({"label": labels})
         if len(listed) > MAX_ITEMS:
             raise Conflict(f"the project {project} has more than {MAX_ITEMS:,} containers")
-        theirs = (one["Id"] for one in listed if f"{PREFIX}cluster" not in one["Labels"])
-        found = (self._with_image(one) for one in map(self.inspect, theirs) if one)
-        return sorted(found, key=lambda one: one.name)
+        theirs = (
+            container["Id"] for container in listed if f"{PREFIX}cluster" not in container["Labels"]
+        )
+        found = (
+            self._with_image(container) for container in map(self.inspect, theirs) if container
+        )
+        return sorted(found, key=lambda container: container.name)
 
     def _with_image(self, found: Json) -> OldContainer:
         """Return the inspected container, with the facts about its image."""
         image, named = (self.image(x) or {} for x in (found["Image"], found["Config"]["Image"]))
-        digests = tuple(one.partition("@")[2] for one in image.get("RepoDigests") or ())
+        digests = tuple(digest.partition("@")[2] for digest in image.get("RepoDigests") or ())
         if not digests and self.traits().has_containerd_store:
             digests = (found["Image"],)  # an image without a name has its digest only as its id
         is_outdated = bool(named.get("RepoDigests")) and content_of(named) != content_of(image)
@@ -94,23 +102,25 @@ class ProjectEngine(Engine):
     def writers(self) -> list[Writer]:
         """Return the running containers of Compose that can write to a volume or folder."""
         running = self.containers({"label": [f"{COMPOSE}.oneoff=False"], "status": ["running"]})
-        theirs = [one for one in running if f"{PREFIX}cluster" not in one["Labels"]]
+        theirs = [
+            container for container in running if f"{PREFIX}cluster" not in container["Labels"]
+        ]
         if not any(map(_written, theirs)):
             return []
         tasks = self.containers({"label": [f"{PREFIX}node={self._node_id}"], "status": ["running"]})
         used = {
-            (one["Labels"].get(f"{PREFIX}service"), data)
-            for one in tasks
-            for data in _written(one).values()
+            (task["Labels"].get(f"{PREFIX}service"), data)
+            for task in tasks
+            for data in _written(task).values()
         }
         found = []
-        for one in theirs:
-            project = one["Labels"].get(f"{COMPOSE}.project", "")
-            service = f"{project}_{one['Labels'].get(f'{COMPOSE}.service', '')}"
-            if written := list(filter(_is_volume_or_folder, _written(one).values())):
+        for container in theirs:
+            project = container["Labels"].get(f"{COMPOSE}.project", "")
+            service = f"{project}_{container['Labels'].get(f'{COMPOSE}.service', '')}"
+            if written := list(filter(_is_volume_or_folder, _written(container).values())):
                 is_second = any((service, data) in used for data in written)
-                found.append(Writer(one["Names"][0].lstrip("/"), project, service, is_second))
-        return sorted(found, key=lambda one: one.name)
+                found.append(Writer(container["Names"][0].lstrip("/"), project, service, is_second))
+        return sorted(found, key=lambda writer: writer.name)
 
     def halt(self, container: OldContainer) -> None:
         """Stop the container, and turn its restart policy off so that it stays stopped."""
@@ -144,11 +154,11 @@ def _is_volume_or_folder(source: str) -> bool:
 def _written(container: Json) -> dict[str, str]:
     """Return the volume or host path at each path to which the container can write."""
     written: dict[str, str] = {}
-    for one in (one for one in container["Mounts"] or () if one["RW"]):
-        if one["Type"] == "volume":
-            written[one["Destination"]] = one["Name"]
-        elif one["Type"] == "bind" and not is_of_host(one["Source"]):
-            written[one["Destination"]] = one["Source"]
+    for mount in (mount for mount in container["Mounts"] or () if mount["RW"]):
+        if mount["Type"] == "volume":
+            written[mount["Destination"]] = mount["Name"]
+        elif mount["Type"] == "bind" and not is_of_host(mount["Source"]):
+            written[mount["Destination"]] = mount["Source"]
     return written
 
 

@@ -13,8 +13,8 @@ def _is_needed(view: View, call: NodeCall) -> None:
     tasks = view.tasks_on(call.peer.id)
     stopping = {x.service_id for x in tasks if not (x.is_live or x.status.state.is_terminal)}
     services = filter(None, map(view.services.get, stopping))
-    held = [key for one in services for key in held_by(view, one)]
-    if not (isinstance(call.body, list) and all(one in held for one in call.body)):
+    held = [key for service in services for key in held_by(view, service)]
+    if not (isinstance(call.body, list) and all(name in held for name in call.body)):
         raise Denied(f"those services do not wait for a task of {call.peer.name}")
 
 

@@ -23,10 +23,10 @@ def serve_paths(endpoint: Endpoint, *, is_forbidden: bool) -> None:
         paths: list[str] = codec.structure(request.body, list[str])
         if is_forbidden:
             raise Denied("this node forbids mounts of its paths")
-        if len(paths) > MAX_PATHS or not all(is_path(one) and "\0" not in one for one in paths):
+        if len(paths) > MAX_PATHS or not all(is_path(path) and "\0" not in path for path in paths):
             raise Invalid(f"the paths must be absolute, and at most {MAX_PATHS:,}")
-        found = await calls.run(lambda: [look_at(Path(one)) for one in paths])
-        return Reply([codec.unstructure(one) for one in found])
+        found = await calls.run(lambda: [look_at(Path(path)) for path in paths])
+        return Reply([codec.unstructure(path_look) for path_look in found])
 
     serve_call(endpoint, LOOK_METHOD, look)
 
@@ -51,7 +51,7 @@ def _content(path: Path, found: os.stat_result) -> Content:
         return Content.SPECIAL
     try:
         with os.scandir(path) as entries:
-            has_data = any(one.name != "lost+found" for one in entries)
+            has_data = any(entry.name != "lost+found" for entry in entries)
     except PermissionError:  # a database keeps its folder to itself
         return Content.DATA
     return Content.DATA if has_data else Content.EMPTY

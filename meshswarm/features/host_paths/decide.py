@@ -38,16 +38,16 @@ class Bindings:
 
 def new_paths(view: View, spec: ServiceSpec) -> list[str]:
     """Return the service's data paths whose node the cluster does not know yet."""
-    paths = [one for one in data_paths(spec) if "{{" not in one]
+    paths = [path for path in data_paths(spec) if "{{" not in path]
     rows = (row for row in view.held_volumes.values() if row.service == spec.name) if paths else ()
     known = {name for row in rows for name in places_of(row)}
-    return [one for one in paths if one not in known]
+    return [path for path in paths if path not in known]
 
 
 def new_volumes(view: View, specs: Iterable[ServiceSpec]) -> dict[str, list[str]]:
     """Return each service's named volumes that are new to it, and to the whole cluster."""
     found: dict[str, list[str]] = {}
-    for spec in (one for one in specs if not one.mode.is_global):
+    for spec in (spec for spec in specs if not spec.mode.is_global):
         job, service = view.job_named(spec.name), view.service_named(spec.name)
         present = job.spec.service if job else service and service.spec
         had = volumes_of(present.task) if present else {}
@@ -55,7 +55,7 @@ def new_volumes(view: View, specs: Iterable[ServiceSpec]) -> dict[str, list[str]
         found[spec.name] = [name for name in own if name not in had and "{{" not in name]
     rows = view.held_volumes.values() if any(found.values()) else ()
     known = {name for row in rows for name in places_of(row)} | groups_by_volume(view).keys()
-    return {name: [one for one in some if one not in known] for name, some in found.items()}
+    return {name: [node for node in some if node not in known] for name, some in found.items()}
 
 
 def bindings(
@@ -67,10 +67,15 @@ def bindings(
         service can run where one of the volumes has data.
     """
     found, groups = Bindings(), list(groups)
-    volumes = new_volumes(view, (one for x in groups for one in x.members if one.name in names))
+    volumes = new_volumes(
+        view, (member for x in groups for member in x.members if member.name in names)
+    )
     for group in groups:
-        members = (one for one in group.members if one.name in names)
-        data = {one.name: new_paths(view, one) + volumes.get(one.name, []) for one in members}
+        members = (member for member in group.members if member.name in names)
+        data = {
+            member.name: new_paths(view, member) + volumes.get(member.name, [])
+            for member in members
+        }
         wanted = sorted({path for some in data.values() for path in some})
         nodes = _chosen(view, group, wanted, looks, found) if wanted else []
         found.commands += [
@@ -83,7 +88,13 @@ def bindings(
             )
             for name, own in data.items()
             for slot, node in enumerate(nodes, 1)
-            if (there := [one for one in own if _content(looks, node, one) is not Content.NOTHING])
+            if (
+                there := [
+                    address
+                    for address in own
+                    if _content(looks, node, address) is not Content.NOTHING
+                ]
+            )
         ]
     for volume in sorted(found.missed.keys() - found.reached):
         raise Conflict(

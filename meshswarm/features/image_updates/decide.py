@@ -40,24 +40,26 @@ def due_checks(view: View, now_ms: int) -> list[Service]:
     """Return the services whose tags are resolved now. Doing all together gives one message."""
     today_ms = now_ms - (now_ms - MORNING_MS) % DAY_MS
     left = [
-        one
-        for one in view.sorted_services()
-        if follows_tag(view, one) and observation_of(view, one).checked_at_ms < today_ms
+        service
+        for service in view.sorted_services()
+        if follows_tag(view, service) and observation_of(view, service).checked_at_ms < today_ms
     ]
     is_due = (
         x.created_at_ms < today_ms - MORNING_MS or is_in_window(view, x, now_ms) for x in left
     )
     daily = left if any(is_due) else []
-    return daily or [one for one in view.sorted_services() if 0 < retry_at_ms(view, one) <= now_ms]
+    return daily or [
+        service for service in view.sorted_services() if 0 < retry_at_ms(view, service) <= now_ms
+    ]
 
 
 def due_releases(view: View, stack: str, now_ms: int) -> list[Service]:
     """Return the stack's services whose new images are released now."""
     due = [
-        one
-        for one in view.services_of(stack)
-        if (digest := new_digest(view, one)) and not was_tried(view, one, digest)
-        if is_in_window(view, one, now_ms) and not observation_of(view, one).image_problem
+        service
+        for service in view.services_of(stack)
+        if (digest := new_digest(view, service)) and not was_tried(view, service, digest)
+        if is_in_window(view, service, now_ms) and not observation_of(view, service).image_problem
     ]
     return due if due and _is_calm(view, stack) else []
 
@@ -68,8 +70,8 @@ def _is_calm(view: View, stack: str) -> bool:
     if latest is not None and latest.outcome is not RevisionOutcome.SUCCEEDED:
         return False
     return not restores_under_way(view) and not any(
-        is_down(view, one)
-        or is_stopped(one.spec)
-        or (one.id in view.rollouts and view.rollouts[one.id].is_under_way)
-        for one in view.services_of(stack)
+        is_down(view, service)
+        or is_stopped(service.spec)
+        or (service.id in view.rollouts and view.rollouts[service.id].is_under_way)
+        for service in view.services_of(stack)
     )

@@ -50,7 +50,9 @@ async def find_holders(view: View, reach: Reach) -> Holders:
             log.debug("node=%s did not list its images: %r", node_id, error)
             return
         blobs, ids = set(found.blobs), set(found.image_ids)
-        answers[node_id] = {one.digest for one in view.images.values() if _is_in(one, blobs, ids)}
+        answers[node_id] = {
+            image.digest for image in view.images.values() if _is_in(image, blobs, ids)
+        }
 
     async with asyncio.TaskGroup() as group:
         for node in nodes:

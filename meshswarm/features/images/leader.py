@@ -57,7 +57,7 @@ def check_needs(view: View, node_id: NodeId, digest: str) -> None:
         return
     if any(digest in spec.digests for spec in specs_moving_to(view, node_id)):
         return
-    tasks = (view.tasks[one] for one in view.tasks_by_node.get(node_id, ()))
+    tasks = (view.tasks[task_id] for task_id in view.tasks_by_node.get(node_id, ()))
     if not any(digest in view.spec_of(task).task.digests for task in tasks):
         raise Denied(f"no task of this node runs the image {short(digest)}")
 
@@ -68,25 +68,25 @@ def location_of(view: View, node_id: NodeId, digest: str) -> Location:
     All nodes see the same chain: the targets of the push, then the nodes with tasks of the image.
     """
     able, image, running = _able(view), view.images.get(digest), _running(view, digest)
-    order = [one for one in able if one in running]
+    order = [other for other in able if other in running]
     keepers, upstream = [], []
     if image is None:
         # A copy cannot be checked against a registry's digest, so not every worker is asked.
-        order += [one for one, node in able.items() if node.role is NodeRole.MANAGER]
+        order += [other for other, node in able.items() if node.role is NodeRole.MANAGER]
     else:
         keepers = _keepers(image, able, _needed(view))
         # Further keepers come last, so that a deploy does not reorder a chain that is at work.
         linked = (*keepers[:KEEPERS], *image.nodes, *order, *keepers)
-        order = [one for one in dict.fromkeys(linked) if one in able]
+        order = [other for other in dict.fromkeys(linked) if other in able]
         if node_id in order:
             upstream = order[: order.index(node_id)][::-1][:MAX_UPSTREAM]
         order = [*keepers, *order, *able]
-    others = [one for one in dict.fromkeys(order) if one != node_id and one not in upstream]
+    others = [other for other in dict.fromkeys(order) if other != node_id and other not in upstream]
     return Location(
         index=view.index,
         image=image,
-        upstream=tuple(ImageSource(one, able[one].name) for one in upstream),
-        others=tuple(ImageSource(one, able[one].name) for one in others[:MAX_OTHERS]),
+        upstream=tuple(ImageSource(other, able[other].name) for other in upstream),
+        others=tuple(ImageSource(other, able[other].name) for other in others[:MAX_OTHERS]),
         is_keeper=node_id in keepers,
     )
 
@@ -99,7 +99,7 @@ def duties_of(view: View, node_id: NodeId, held: Sequence[str]) -> Duties:
         return Duties(index=view.index)
     able, pinned, needed = _able(view), pinned_digests(view), _needed(view)
     kept = {
-        image.digest: tuple(one.digest for one in (image.manifest.config, *image.manifest.layers))
+        image.digest: tuple(blob.digest for blob in (image.manifest.config, *image.manifest.layers))
         for image in view.images.values()
         if _keeps(view, node_id, image, able, needed)
     }
@@ -109,10 +109,10 @@ def duties_of(view: View, node_id: NodeId, held: Sequence[str]) -> Duties:
         spare |= needed - kept.keys()
     return Duties(
         index=view.index,
-        obsolete=tuple(one for one in held if one not in view.images and one not in pinned),
+        obsolete=tuple(key for key in held if key not in view.images and key not in pinned),
         pinned={digest: blobs for digest, blobs in kept.items() if digest in needed},
         unpinned=tuple(
-            {blob.digest for one in spare for blob in view.images[one].manifest.blobs()}
+            {blob.digest for digest in spare for blob in view.images[digest].manifest.blobs()}
         ),
     )
 
@@ -153,23 +153,27 @@ def _keepers(image: Image, able: dict[NodeId, Node], needed: set[str]) -> list[N
     """Return the first nodes of the push; for a needed image also managers and further nodes."""
     if image.is_discarded:
         return []
-    substitutes = (one for one, node in able.items() if not node.description.low_disk)
-    candidates = [one for one in dict.fromkeys(chain(image.nodes, substitutes)) if one in able]
+    substitutes = (node_id for node_id, node in able.items() if not node.description.low_disk)
+    candidates = [
+        node_id for node_id in dict.fromkeys(chain(image.nodes, substitutes)) if node_id in able
+    ]
     keepers = candidates[:KEEPERS]
     if image.digest not in needed:
         return keepers
-    managers = (one for one, node in able.items() if node.role is NodeRole.MANAGER)
+    managers = (node_id for node_id, node in able.items() if node.role is NodeRole.MANAGER)
     keepers = list(dict.fromkeys((*keepers, *managers)))
     # A manager with a low disk keeps what it has, but cannot fetch the rest. So it does not count.
-    lacking = NEEDED_KEEPERS - sum(one in candidates for one in keepers)
-    return keepers + [one for one in candidates if one not in keepers][: max(0, lacking)]
+    lacking = NEEDED_KEEPERS - sum(node_id in candidates for node_id in keepers)
+    return (
+        keepers + [node_id for node_id in candidates if node_id not in keepers][: max(0, lacking)]
+    )
 
 
 def _running(view: View, digest: str) -> set[NodeId | None]:
     """Return the nodes with tasks of the image, also ended ones."""
     nodes: set[NodeId | None] = set()
     for service_id, revisions in view.revisions.items():
-        if numbers := {at for at, one in revisions.items() if digest in one.task.digests}:
-            tasks = (view.tasks[one] for one in view.tasks_by_service.get(service_id, ()))
+        if numbers := {at for at, revision in revisions.items() if digest in revision.task.digests}:
+            tasks = (view.tasks[task_id] for task_id in view.tasks_by_service.get(service_id, ()))
             nodes.update(task.node_id for task in tasks if task.revision in numbers)
     return nodes

@@ -27,14 +27,16 @@ def awaited_images(view: View) -> dict[ServiceId, set[str]]:
     """Return the services that wait after no node could send an image, with their digests."""
     awaited: dict[ServiceId, set[str]] = {}
     for service_id, revisions in view.revisions.items():
-        if not any(x in view.images for one in revisions.values() for x in one.task.digests):
+        if not any(
+            x in view.images for revision in revisions.values() for x in revision.task.digests
+        ):
             continue
         tasks = view.tasks_of(service_id)
-        failed = {one.revision for one in tasks if ON_NO_NODE in one.status.message}
+        failed = {task.revision for task in tasks if ON_NO_NODE in task.status.message}
         for task in tasks if failed else ():
             if task.is_live and task.not_before_ms > view.clock_ms and task.revision in failed:
                 rows = map(view.images.get, view.spec_of(task).task.digests)
-                digests = (one.digest for one in rows if one and not one.is_discarded)
+                digests = (image.digest for image in rows if image and not image.is_discarded)
                 awaited.setdefault(service_id, set()).update(digests)
     return awaited
 
@@ -72,10 +74,12 @@ class ImageReminders:
     def _take(self, view: View) -> None:
         self._index, self._awaited = view.index, awaited_images(view)
         # A fetch that failed may succeed once a node is back, or a disk has space again.
-        nodes = {(one.id, one.state, bool(one.description.low_disk)) for one in engine_nodes(view)}
-        self._duties = {one: (kept, nodes) for one, kept in needed_by_keeper(view).items()}
-        self._reminded = {key: one for key, one in self._reminded.items() if key in self._duties}
-        self._retried = {key: one for key, one in self._retried.items() if key in view.services}
+        nodes = {
+            (node.id, node.state, bool(node.description.low_disk)) for node in engine_nodes(view)
+        }
+        self._duties = {node_id: (kept, nodes) for node_id, kept in needed_by_keeper(view).items()}
+        self._reminded = {key: seen for key, seen in self._reminded.items() if key in self._duties}
+        self._retried = {key: seen for key, seen in self._retried.items() if key in view.services}
 
     async def _remind(self, node_id: NodeId, index: int) -> None:
         try:

@@ -65,7 +65,7 @@ class _End:
         """Add these lines, and drop the oldest pieces for them."""
         if not group:
             return
-        text = "".join(json.dumps([one.stream, one.at_ms, one.text]) + "\n" for one in group)
+        text = "".join(json.dumps([line.stream, line.at_ms, line.text]) + "\n" for line in group)
         self.pieces.append((len(group), data := gzip.compress(text.encode(), 1, mtime=0)))
         self.lines, self.size_bytes = self.lines + len(group), self.size_bytes + len(data)
         while self.lines - self.pieces[0][0] >= TASK_LINES or self.size_bytes > TASK_BYTES:
@@ -134,7 +134,7 @@ class LogKeeper:
             known.has_run |= record.status.state is TaskState.RUNNING
             known.has_run |= held is not None and held.state is not HeldState.CREATED
             # A volume that moves or is restored takes its ended containers with it.
-            has_volumes = any(one.kind is MountKind.VOLUME for one in own.spec.mounts)
+            has_volumes = any(mount.kind is MountKind.VOLUME for mount in own.spec.mounts)
             if has_volumes and held is not None and held.state is not HeldState.CREATED:
                 known.container = held.runtime_id
             if has_exited and has_volumes and not known.is_queued:
@@ -177,7 +177,7 @@ class LogKeeper:
         for path in self._folder.glob("*.cbor"):
             with suppress(codec.Undecodable):  # a power cut came before its content
                 kept[TaskId(path.stem)] = codec.decode(path.read_bytes(), KeptLog, lenient=True)
-        for path in (one for one in self._folder.glob("*") if one.stem not in kept):
+        for path in (path for path in self._folder.glob("*") if path.stem not in kept):
             path.unlink()
         return kept
 
@@ -268,8 +268,10 @@ class LogKeeper:
             async with asyncio.timeout(AWAITED_S):
                 for known in [self._known[row.task.id] for row in self._uncopied(wanted)]:
                     await known.copied.wait()
-        present = {key for key, one in self._known.items() if one.is_assigned and not one.is_going}
-        rows = [one for one in _meant(self._kept.values(), wanted) if one.task.id not in present]
+        present = {
+            key for key, known in self._known.items() if known.is_assigned and not known.is_going
+        }
+        rows = [log for log in _meant(self._kept.values(), wanted) if log.task.id not in present]
         rows += self._uncopied(wanted)
         return Reply(None, in_parts(await asyncio.to_thread(codec.encode, rows)))
 
@@ -278,7 +280,7 @@ class LogKeeper:
         wanted = codec.structure(request.body, KeptRequest)
         await self._is_loaded.wait()
         meant = _meant(self._kept.values(), wanted)
-        if not (rows := [one for one in meant if one.size_bytes or not one.gap]):
+        if not (rows := [log for log in meant if log.size_bytes or not log.gap]):
             raise NotFound("its log was removed from its node")
         if not rows[0].size_bytes:
             return
@@ -303,7 +305,7 @@ def _meant(rows: Iterable[KeptLog], wanted: KeptRequest) -> list[KeptLog]:
 def _by_worth(rows: Iterable[KeptLog]) -> list[KeptLog]:
     """Sort the logs so that the oldest ones of the stack that takes the most space come last."""
     shares, ranked = defaultdict[str | None, float](float), []
-    for row in sorted(rows, key=lambda one: -one.kept_at_ms):
+    for row in sorted(rows, key=lambda log: -log.kept_at_ms):
         shares[row.task.stack] += 1 / KEPT_TASKS + row.size_bytes / KEPT_BYTES
         ranked.append((shares[row.task.stack], row))
     return [row for _, row in sorted(ranked, key=lambda pair: pair[0])]

@@ -54,7 +54,7 @@ def last_of(lines: Iterable[KeptLine]) -> tuple[KeptLine, ...]:
     """Return the newest lines that fit the limits, oldest first."""
     kept: list[KeptLine] = []
     bytes_left = MAX_BYTES
-    for line in reversed(sorted(lines, key=lambda one: one.at_ms or 0)[-MAX_LINES:]):
+    for line in reversed(sorted(lines, key=lambda kept_line: kept_line.at_ms or 0)[-MAX_LINES:]):
         data = line.text.encode(errors="replace")
         if len(data) > MAX_LINE_BYTES:
             data = data[: MAX_LINE_BYTES - 3] + b"..."

@@ -61,11 +61,11 @@ class LastWordsKeeper:
     def _due(self, view: View, keys: frozenset[Key] | None, now_ms: int) -> list[Task]:
         """Note new failures among the changed rows, and return the tasks to read now."""
         changed = view.tasks if keys is None else (k for table, k in keys if table is Table.TASKS)
-        known = (view.tasks.get(TaskId(one)) for one in {*changed, *self._next_try_ms})
+        known = (view.tasks.get(TaskId(key)) for key in {*changed, *self._next_try_ms})
         failed = [task for task in known if task is not None and lacks_words(view, task)]
         self._next_try_ms = {task.id: self._next_try_ms.get(task.id, 0) for task in failed}
         # A longer wait than `RETRY_MS` dates from before the log's time was set back.
-        ready = (one for one in failed if not 0 < self._next_try_ms[one.id] - now_ms <= RETRY_MS)
+        ready = (task for task in failed if not 0 < self._next_try_ms[task.id] - now_ms <= RETRY_MS)
         return due_tasks(view, ready, now_ms)
 
     async def _keep(self, task: Task) -> None:

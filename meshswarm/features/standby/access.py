@@ -31,7 +31,7 @@ def _check_volumes(view: View, call: NodeCall) -> None:
     if call.peer.access.stacks and not volumes:
         raise Denied(f"{call.peer.name} may only use the volumes of its stacks")
     check_stacks(
-        [Touched("volume", one) for one in volumes], call.peer.name, call.peer.access, view
+        [Touched("volume", volume) for volume in volumes], call.peer.name, call.peer.access, view
     )
 
 

@@ -28,7 +28,7 @@ def state_of(row: VolumeGroup, snapshots: Collection[str], lag_ms: int) -> CopyS
 def to_fetch(row: VolumeGroup, listing: Listing, snapshots: Set[str]) -> list[str]:
     """Return the snapshots that a standby lacks: the newest, since it protects the data, and then
     the kept ones."""
-    kept = (one.name for one in reversed(row.kept) if one.name in listing.snapshots)
+    kept = (snapshot.name for snapshot in reversed(row.kept) if snapshot.name in listing.snapshots)
     return [name for name in (listing.newest, *kept) if name not in snapshots]
 
 
@@ -43,7 +43,7 @@ def _closeness(snapshot: str) -> tuple[tuple[int, int, int], int, str]:
 
 def superfluous(row: VolumeGroup, snapshots: Set[str], needed: Set[str]) -> list[str]:
     """Return the snapshots that a node can delete. It keeps its newest one and those `needed`."""
-    kept = {*(one.name for one in row.kept), *needed}
+    kept = {*(snapshot.name for snapshot in row.kept), *needed}
     kept.add(row.base if row.started_epoch < row.epoch else "")
     kept.add(max(snapshots, key=order_of, default=""))
     kept.add(newest_copy(row, snapshots))
@@ -70,8 +70,8 @@ def is_ahead(row: VolumeGroup, epoch: int | None, snapshots: Collection[str]) ->
 
     That happens when the state is recovered from an old log or a backup.
     """
-    regular = (one for one in snapshots if not one.startswith(KEPT_PREFIX))
-    return (epoch or 0) > row.epoch or any(order_of(one)[0] > row.revision for one in regular)
+    regular = (snapshot for snapshot in snapshots if not snapshot.startswith(KEPT_PREFIX))
+    return (epoch or 0) > row.epoch or any(order_of(name)[0] > row.revision for name in regular)
 
 
 def bytes_to_run(used_bytes: int) -> int:
@@ -84,13 +84,15 @@ def bytes_to_run(used_bytes: int) -> int:
 
 def unmeasured(row: VolumeGroup, me: NodeId) -> list[int]:
     """Return the lost epochs of this node whose data it has yet to report as retained."""
-    lost = (one for one in row.history if one.kind is TakeoverKind.LOST and one.source == me)
-    return [one.epoch for one in lost if one.epoch and not one.is_measured]
+    lost = (
+        switch for switch in row.history if switch.kind is TakeoverKind.LOST and switch.source == me
+    )
+    return [switch.epoch for switch in lost if switch.epoch and not switch.is_measured]
 
 
 def needs_takeover(row: VolumeGroup, me: NodeId) -> bool:
     """Return whether this node has lost data that a service needs, and that a standby has."""
-    is_copied = any(one.state is not CopyState.COPYING for one in row.standbys)
+    is_copied = any(standby.state is not CopyState.COPYING for standby in row.standbys)
     return row.primary == me and row.is_gone and bool(row.services) and is_copied
 
 

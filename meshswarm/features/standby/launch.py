@@ -79,7 +79,7 @@ def faults_of(task: TaskSpec) -> Iterator[str]:
     if "data_directory" in options:
         yield "its `command` names the data's folder; set the variable PGDATA instead"
     arguments = task.environment.get("POSTGRES_INITDB_ARGS", "").split()
-    is_apart = any(one.startswith(("-X", "--waldir")) for one in arguments)
+    is_apart = any(argument.startswith(("-X", "--waldir")) for argument in arguments)
     if is_apart or task.environment.get("POSTGRES_INITDB_WALDIR"):
         yield "it keeps its WAL in a separate folder"
 
@@ -91,7 +91,7 @@ def _is_server(command: Sequence[str]) -> bool:
 def launch_of(task: TaskSpec, image: Mapping[str, Any]) -> Launch:
     """Return how the task starts, given the `Config` of its image. Raises `Conflict`."""
     command = task.command or (() if task.entrypoint else tuple(image.get("Cmd") or ()))
-    variables = dict(one.partition("=")[::2] for one in image.get("Env") or ())
+    variables = dict(variable.partition("=")[::2] for variable in image.get("Env") or ())
     data = {**variables, **task.environment}.get("PGDATA", "")
     if not _is_server(command) or not data.startswith("/"):
         raise Conflict(
@@ -101,13 +101,13 @@ def launch_of(task: TaskSpec, image: Mapping[str, Any]) -> Launch:
     for fault in faults_of(evolve(task, command=command)):
         raise Conflict(fault, hint=HELP)
     data = posixpath.normpath(data)
-    unnamed = (Mount(kind=MountKind.VOLUME, target=one) for one in image.get("Volumes") or ())
-    mounts = {posixpath.normpath(one.target): one for one in (*unnamed, *task.mounts)}
-    target = max((one for one in mounts if is_within(data, one)), default="")
+    unnamed = (Mount(kind=MountKind.VOLUME, target=volume) for volume in image.get("Volumes") or ())
+    mounts = {posixpath.normpath(mount.target): mount for mount in (*unnamed, *task.mounts)}
+    target = max((mount for mount in mounts if is_within(data, mount)), default="")
     if not target or mounts[target].kind is not MountKind.VOLUME or not mounts[target].source:
         hint = f"mount the volume at {target or data}; for a new major version, see `{HELP}`"
         raise Conflict(f"its data in {data} lies outside its named volume", hint=hint)
-    for inner in (*mounts, *(one.target for one in task.files)):
+    for inner in (*mounts, *(use.target for use in task.files)):
         if inner != data and is_within(inner, data):
             raise Conflict(f"it mounts {inner} inside its data", hint="mount that elsewhere")
     folder = posixpath.join(mounts[target].subpath, posixpath.relpath(data, target))

@@ -99,10 +99,10 @@ def next_step(
 def _candidate(row: VolumeGroup, sight: Sight, stalled: Collection[str]) -> str | None:
     """Return the standby that should join: `candidate`, or any while none is synchronous."""
     stream = row.stream
-    for one in sorted(row.standbys, key=lambda one: one.node_id != stream.candidate):
-        link = sight.links.get(name := link_name(row, one.node_id))
-        is_wanted = stream.sync is None or stream.sync != one.node_id == stream.candidate
-        if is_wanted and link and name not in stalled and one.state is not CopyState.COPYING:
+    for standby in sorted(row.standbys, key=lambda standby: standby.node_id != stream.candidate):
+        link = sight.links.get(name := link_name(row, standby.node_id))
+        is_wanted = stream.sync is None or stream.sync != standby.node_id == stream.candidate
+        if is_wanted and link and name not in stalled and standby.state is not CopyState.COPYING:
             lacking, unreplayed = sight.position - link.flushed, link.flushed - link.replayed
             if lacking <= CLOSE_BYTES and unreplayed <= REPLAY_BYTES:
                 return name

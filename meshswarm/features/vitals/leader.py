@@ -91,7 +91,9 @@ class Vitals:
 
     async def _tell_now(self, request: Request) -> Reply:
         services = own_view(self._feed.view, request.peer.access).services
-        known = {key: requests_of(one) for key, one in self._past.items() if key in services}
+        known = {
+            key: requests_of(samples) for key, samples in self._past.items() if key in services
+        }
         return Reply(None, in_parts(codec.encode(known)))
 
     async def _tell_week(self, request: Request) -> Reply:
@@ -106,7 +108,9 @@ class Vitals:
             return
         leads = self._manager.driver.core.leads
         judged = [
-            k for k, one in view.rollouts.items() if releases.is_judged(view.services[k], one)
+            k
+            for k, rollout in view.rollouts.items()
+            if releases.is_judged(view.services[k], rollout)
         ]
         self._renew_evidence(view, judged)
         if time.monotonic() - self._read_s < READ_S and not (leads and judged):
@@ -127,7 +131,7 @@ class Vitals:
 
     def _renew_evidence(self, view: View, judged: Sequence[ServiceId]) -> None:
         """Start anew for each new edition, but keep the old version's answers until the end."""
-        under_way = (key for key, one in view.rollouts.items() if one.is_under_way)
+        under_way = (key for key, rollout in view.rollouts.items() if rollout.is_under_way)
         self._evidence = {key: self._evidence[key] for key in under_way if key in self._evidence}
         for key in judged:
             known, edition = self._evidence.get(key), view.rollouts[key].edition
@@ -138,11 +142,11 @@ class Vitals:
     async def _read(self, view: View) -> Mapping[ServiceId, Mapping[int, Counts]]:
         """Note and return what the entries have counted since the last reading."""
         entry = view.service_named(ENTRY)
-        tasks = [one for one in view.tasks_of(entry.id) if one.is_healthy] if entry else []
-        nodes = [key for key in _ready(view) if any(one.node_id == key for one in tasks)]
+        tasks = [task for task in view.tasks_of(entry.id) if task.is_healthy] if entry else []
+        nodes = [key for key in _ready(view) if any(task.node_id == key for task in tasks)]
         async with asyncio.TaskGroup() as group:
-            asked = [group.create_task(self._ask(one), name="answers") for one in nodes]
-        answers, now_s = [one.result() for one in asked], time.monotonic()
+            asked = [group.create_task(self._ask(node_id), name="answers") for node_id in nodes]
+        answers, now_s = [mount.result() for mount in asked], time.monotonic()
         # Requests that an entry counted during a long silence do not belong to the last minute.
         fresh = {x.id for x in tasks if now_s - self._heard_s.get(x.id, -math.inf) < BLIND_S}
         self._counters = {key: self._counters[key] for key in fresh}
@@ -157,12 +161,12 @@ class Vitals:
             await asyncio.sleep(0)
         is_known = any(entries.keys() & self._counters.keys() for entries in answers)
         self._heard_s |= {key: now_s for entries in answers for key in entries}
-        self._counters |= {key: one for entries in answers for key, one in entries.items()}
+        self._counters |= {key: entry for entries in answers for key, entry in entries.items()}
         if self._past and not is_known and time.monotonic() - self._read_s < BLIND_S:
             return counts  # the next reading covers this time too
         began_s, self._read_s = self._read_s, time.monotonic()
         routed = [key for key, service in view.services.items() if _serves(service)]
-        served = {key for key in routed if any(one.is_healthy for one in view.tasks_of(key))}
+        served = {key for key in routed if any(task.is_healthy for task in view.tasks_of(key))}
         throughout, self._served = served & self._served, served
         self._past = {
             key: remembered(
@@ -183,7 +187,7 @@ class Vitals:
             return {}
         shape = dict[TaskId, list[tuple[ServiceId, int, Counts]]]
         entries = codec.decode(b"".join(reply.payloads), shape, lenient=True)
-        return {key: {one[:2]: one[2] for one in rows} for key, rows in entries.items()}
+        return {key: {row[:2]: row[2] for row in rows} for key, rows in entries.items()}
 
     async def _measure(self) -> None:
         nodes = {}

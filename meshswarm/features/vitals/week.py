@@ -43,13 +43,13 @@ def add_points(folder: Path, points: Iterable[tuple[str, Point]], now_ms: float 
 
 def _add(descriptor: int, point: Point) -> None:
     step = point.at_ms // STEP_MS
-    values = [1, *(math.nan if one is None else one for one in attrs.astuple(point)[1:])]
+    values = [1, *(math.nan if value is None else value for value in attrs.astuple(point)[1:])]
     place = step % (WEEK_MS // STEP_MS) * _RECORD.size
     known, *sums = _RECORD.unpack(
         os.pread(descriptor, _RECORD.size, place).ljust(_RECORD.size, b"\0")
     )
     if known == step and (number := sums[0]):
-        values = [_sum(total, number, one) for total, one in zip(sums, values, strict=True)]
+        values = [_sum(total, number, value) for total, value in zip(sums, values, strict=True)]
     os.pwrite(descriptor, _RECORD.pack(step, *values), place)
 
 
@@ -67,8 +67,8 @@ def read_points(folder: Path, subject: str, now_ms: int) -> list[Point]:
     whole = data[: len(data) - len(data) % _RECORD.size]
     for step, number, *sums, has_release, has_takeover in sorted(_RECORD.iter_unpack(whole)):
         if number and 0 <= now_ms - step * STEP_MS < WEEK_MS:
-            *uses, requests, errors = (one / number for one in sums)
-            cores, memory = (None if math.isnan(one) else one for one in uses)
+            *uses, requests, errors = (total / number for total in sums)
+            cores, memory = (None if math.isnan(use) else use for use in uses)
             points.append(
                 Point(step * STEP_MS, cores, memory, requests, errors, has_release, has_takeover)
             )

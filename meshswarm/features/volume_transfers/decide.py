@@ -46,11 +46,11 @@ def holder_of(view: View, volume: str) -> NodeId:
     places = (places_of(row).get(volume) for row in view.held_volumes.values())
     nodes = {place for place in places if place is not None}
     if len(nodes) > 1:
-        names = ", ".join(sorted(name_of(view, one) for one in nodes))
+        names = ", ".join(sorted(name_of(view, node_id) for node_id in nodes))
         raise Invalid(f"each of {names} has its own {volume}", hint="choose one with --from NODE")
     if nodes:
         return nodes.pop()
-    mounts = (mount for one in view.services.values() for mount in one.spec.task.mounts)
+    mounts = (mount for service in view.services.values() for mount in service.spec.task.mounts)
     if any(mount.source == volume and is_shared(mount) for mount in mounts):
         raise Invalid(f"{volume} keeps no data on a node, so its tasks can start on any of them")
     refuse_slot(view, volume)
@@ -64,19 +64,25 @@ def plan_move(view: View, volume: str, source: NodeId, target: Node) -> MovePlan
     """Return the plan, or raise why the volume's tasks could not run on the target."""
     refuse_path(volume)
     going = residents_with(view, source, [volume])
-    for one in going:
-        if paths := sorted(filter(is_path, one.volumes)):
+    for resident in going:
+        if paths := sorted(filter(is_path, resident.volumes)):
             raise Conflict(
-                f"{one.spec.name} also keeps data in {paths[0]}, a path of its host, "
+                f"{resident.spec.name} also keeps data in {paths[0]}, a path of its host, "
                 "which cannot move",
                 hint="`meshswarm help volumes` says how to move a service with such a path",
             )
-    names = (volume, *sorted({name for one in going for name in one.volumes} - {volume}))
+    names = (volume, *sorted({name for resident in going for name in resident.volumes} - {volume}))
     _check_fit(view, going, unit_of(view, source, names), target)
     return MovePlan(
         names=names,
-        services=tuple(sorted({one.spec.name for one in going if not one.spec.mode.is_job})),
-        unnamed=tuple(f"{one.spec.name}.{one.slot}" for one in going if _has_unnamed(view, one)),
+        services=tuple(
+            sorted({resident.spec.name for resident in going if not resident.spec.mode.is_job})
+        ),
+        unnamed=tuple(
+            f"{resident.spec.name}.{resident.slot}"
+            for resident in going
+            if _has_unnamed(view, resident)
+        ),
     )
 
 
@@ -88,12 +94,12 @@ def _has_unnamed(view: View, resident: Resident) -> bool:
 def _check_fit(view: View, going: list[Resident], running: Unit, target: Node) -> None:
     """Check the tasks that are meant to run together, and each job or stopped slot beside them."""
     units = [running]
-    for one in going:
-        name, volumes = one.spec.name, ", ".join(sorted(one.volumes))
-        if one.spec.mode.is_global or "{{" in volumes:
+    for resident in going:
+        name, volumes = resident.spec.name, ", ".join(sorted(resident.volumes))
+        if resident.spec.mode.is_global or "{{" in volumes:
             raise Conflict(f"{name} has its own {volumes} on each node, which cannot move")
-        if not running.fills(name, one.slot):
-            units.append(evolve(running, tasks=(*running.tasks, (name, one.spec.task))))
+        if not running.fills(name, resident.slot):
+            units.append(evolve(running, tasks=(*running.tasks, (name, resident.spec.task))))
     load = Occupancy(PassState(view, view.clock_ms), running).of(target.id)
     for unit in units:
         if (against := misfit(unit, target, load)) is not None:

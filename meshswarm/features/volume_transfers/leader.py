@@ -54,10 +54,12 @@ class TransferReminders:
     async def _remind(self, node_id: NodeId, row: VolumeTransfer) -> None:
         view = self._driver.feed.view
         specs = specs_moved_by(view, row)
-        images = list(dict.fromkeys(one for spec in specs for one in images_needed(spec)))
+        images = list(dict.fromkeys(image for spec in specs for image in images_needed(spec)))
         payloads: tuple[bytes, ...] = ()
         if images:
-            named = {one.service_name: view.spec_of(one).task for one in tasks_moved_by(view, row)}
+            named = {
+                task.service_name: view.spec_of(task).task for task in tasks_moved_by(view, row)
+            }
             payloads = (codec.encode(images), codec.encode(named, dict[str, TaskSpec]))
         if row.phase is TransferPhase.CHECKING and may_keep_running(view, row.target, row.paths):
             row = evolve(row, keeps_running=row.paths.keys() == {*row.names})

@@ -65,8 +65,8 @@ class Outage:
 def outages(view: View) -> Iterator[Outage]:
     """Yield all outages, by the names of their services. This looks at every task."""
     doubted = {task.service_id for task in view.tasks.values() if _may_wait(view, task)}
-    services = (one for one in view.sorted_services() if one.id in doubted)
-    return filter(None, (outage_of(view, one) for one in services))
+    services = (service for service in view.sorted_services() if service.id in doubted)
+    return filter(None, (outage_of(view, service) for service in services))
 
 
 def outage_of(view: View, service: Service) -> Outage | None:
@@ -105,7 +105,9 @@ def _without_data(state: PassState, service: Service, task: Task) -> Outage | No
     else:
         home = home_of(state, service, task.slot, view.spec_of(task).task)
         places = home.places if home is not None and home.is_firm else ()
-        lost = {name: min(on) for name, on in places if all(is_lost(view, one) for one in on)}
+        lost = {
+            name: min(on) for name, on in places if all(is_lost(view, node_id) for node_id in on)
+        }
         if not lost:
             return None
         node_id = min(lost.values())

@@ -203,7 +203,9 @@ def _watch(state: PassState, service: Service, rollout: Rollout, standing: SlotS
     """Return what a rollout waits for that has no slot left to renew."""
     nodes = {task.node_id for task in state.view.tasks_of(service.id) if task.is_live}
     if lost := sorted(
-        name_of(state.view, one) for one in nodes if one and is_lost(state.view, one)
+        name_of(state.view, node_id)
+        for node_id in nodes
+        if node_id and is_lost(state.view, node_id)
     ):
         return f"it watches the slots that it can see; no news comes from {', '.join(lost)}"
     if None in nodes:

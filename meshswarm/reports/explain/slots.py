@@ -61,7 +61,7 @@ def is_down(view: View, service: Service) -> bool:
     return bool(slots) and not any(
         needs_nothing(view, service, slot)
         or is_unwatched(view, slot)
-        or any(is_known_well(view, one) for one in slot.surplus)
+        or any(is_known_well(view, task) for task in slot.surplus)
         for slot in slots
     )
 

@@ -29,7 +29,7 @@ def is_deputised(view: View, row: VolumeGroup) -> bool:
     if row.stream.sync is not None or row.may_have_other_writer:
         return False
     is_open = row.takeover is not None and row.is_lost and not row.takeover.is_accepted
-    return is_open and not row.is_seized and all(one.offer is None for one in takers)
+    return is_open and not row.is_seized and all(standby.offer is None for standby in takers)
 
 
 def if_silent(view: View, row: VolumeGroup) -> str:
@@ -47,29 +47,31 @@ def if_silent(view: View, row: VolumeGroup) -> str:
 
 def takers_in_words(view: View, row: VolumeGroup) -> str:
     """Return the nodes that could take the volume group over: `b or c`."""
-    return listed(sorted(name_of(view, one.node_id) for one in takers_of(view, row)), " or ")
+    return listed(
+        sorted(name_of(view, standby.node_id) for standby in takers_of(view, row)), " or "
+    )
 
 
 def has_sync(view: View, row: VolumeGroup) -> bool:
     """Return whether the synchronous copy is among those that could take over."""
-    return any(one.node_id == row.stream.sync for one in takers_of(view, row))
+    return any(standby.node_id == row.stream.sync for standby in takers_of(view, row))
 
 
 def _awaits_database(view: View, row: VolumeGroup) -> bool:
     """Return whether no copy can be made, because PostgreSQL does not fit or fails to start."""
     if not row.policy.streams:
         return False
-    states = (one.status.state for one in tasks_using(view, row.primary, row.names))
+    states = (task.status.state for task in tasks_using(view, row.primary, row.names))
     is_down = TaskState.RUNNING not in states
     return bool(lack_on_primary(view, row)) or (is_down and is_failing(view, row))
 
 
-def copy_state(view: View, row: VolumeGroup, one: Standby) -> str:
+def copy_state(view: View, row: VolumeGroup, standby: Standby) -> str:
     """Return the words that follow "the copy"."""
-    if one.obstacle:
+    if standby.obstacle:
         return "is stuck"
-    if one.state is not CopyState.COPYING:
-        return f"is {row.state_in_words(one)}"
+    if standby.state is not CopyState.COPYING:
+        return f"is {row.state_in_words(standby)}"
     if _awaits_database(view, row):
         return "cannot be made until PostgreSQL runs again"
     return "is under way, and cannot take over yet"
@@ -77,27 +79,34 @@ def copy_state(view: View, row: VolumeGroup, one: Standby) -> str:
 
 def copies_in_lines(view: View, row: VolumeGroup, statuses: Statuses) -> list[str]:
     """Return the node, the state and the lag of each copy."""
-    lines = [_line(view, row, one, statuses.get((row.id, one.node_id))) for one in row.standbys]
+    lines = [
+        _line(view, row, standby, statuses.get((row.id, standby.node_id)))
+        for standby in row.standbys
+    ]
     return lines or ["no copy"]
 
 
-def _line(view: View, row: VolumeGroup, one: Standby, status: CopyStatus | None) -> str:
+def _line(view: View, row: VolumeGroup, standby: Standby, status: CopyStatus | None) -> str:
     more = "lag unknown"
-    if one.node_id in view.nodes and (why_unhealthy := view.nodes[one.node_id].why_unhealthy):
-        return f"{name_of(view, one.node_id)} unhealthy: {why_unhealthy}"
-    if one.state is CopyState.COPYING and _awaits_database(view, row):
-        return f"{name_of(view, one.node_id)} waits until PostgreSQL runs"
-    if status is None and is_lost(view, one.node_id):
-        return f"{name_of(view, one.node_id)} gets no writes, node is down"
+    if standby.node_id in view.nodes and (
+        why_unhealthy := view.nodes[standby.node_id].why_unhealthy
+    ):
+        return f"{name_of(view, standby.node_id)} unhealthy: {why_unhealthy}"
+    if standby.state is CopyState.COPYING and _awaits_database(view, row):
+        return f"{name_of(view, standby.node_id)} waits until PostgreSQL runs"
+    if status is None and is_lost(view, standby.node_id):
+        return f"{name_of(view, standby.node_id)} gets no writes, node is down"
     if status is None:
         more = "no answer"
-    elif one.state is CopyState.COPYING:
+    elif standby.state is CopyState.COPYING:
         more = f"{size(status.received_bytes)} received"
     elif status.lag_ms is not None:
         more = f"lag {span(status.lag_ms)}"
-    said = f"{name_of(view, one.node_id)} {row.state_in_words(one)}"
+    said = f"{name_of(view, standby.node_id)} {row.state_in_words(standby)}"
     said += "" if row.policy.streams and more.startswith("lag") else f", {more}"
     primary = view.nodes.get(row.primary)
     if primary and primary.state is NodeState.SUSPECT and row.stream.sync and not row.services:
         said += f" when {primary.name} was last heard"
-    return ", ".join(filter(None, (said, one.obstacle, why_cannot_start(view, row, one.node_id))))
+    return ", ".join(
+        filter(None, (said, standby.obstacle, why_cannot_start(view, row, standby.node_id)))
+    )

@@ -10,7 +10,10 @@ from meshswarm.store.view import View
 
 def divisions(view: View, unit: Wanted, wishes: Wishes) -> Iterator[tuple[str, str, bool]]:
     """Yield a volume, a sentence about it, and whether that describes a problem."""
-    who, rows = listed([one.name for one in unit.members], most=3), volume_groups_with(view, unit)
+    who, rows = (
+        listed([member.name for member in unit.members], most=3),
+        volume_groups_with(view, unit),
+    )
     if bare := sorted(unit.names & wishes.plain):
         text = f"{who} must share a node, but {bare[0]} cannot follow a takeover"
         yield bare[0], f"{text}: give its service `standby: true`", True
@@ -21,7 +24,7 @@ def divisions(view: View, unit: Wanted, wishes: Wishes) -> Iterator[tuple[str, s
             why = "PostgreSQL is copied separately"
         elif has_own_snapshots(row):
             why = f"they are copied separately while {row.title} has snapshots"
-        elif any(one is unit for one in wishes.groups):
+        elif any(group is unit for group in wishes.groups):
             why = f"they become one volume group once {where} has both, a standby and disk space"
         else:
             why = "their next release or restart makes them one volume group"

@@ -51,10 +51,10 @@ def _time(at_ms: int) -> str:
 def switched(view: View, row: VolumeGroup, switch: Switch) -> str:
     """Return the result of a takeover, with the writes that it has lost."""
     source = switch.source_name or name_of(view, switch.source)
-    names = (one.source_name for one in row.history if one.source == switch.target)
+    names = (other.source_name for other in row.history if other.source == switch.target)
     target = next(filter(None, names), name_of(view, switch.target))
     if switch.cause == FAILBACK:
-        earlier = (one for one in row.history if one.epoch < switch.epoch)
+        earlier = (other for other in row.history if other.epoch < switch.epoch)
         undone = [x for x in earlier if x.kind is TakeoverKind.LOST and x.source == switch.target]
         cost = _giving_up(undone[-1] if undone else None)
         return f"{row.title} has returned to the data that {target} had retained, {cost}"
@@ -85,11 +85,11 @@ def lost_ms_of(switch: Switch) -> int | None:
 def recent_losses(row: VolumeGroup, now_ms: int) -> list[Switch]:
     """Return the takeovers of the last day that have lost writes and were not undone."""
     found: list[Switch] = []
-    for one in row.history:
-        if one.cause == FAILBACK:
-            found = found[:-1] if found and found[-1].source == one.target else found
-        elif lost_ms_of(one) != 0 and now_ms < one.at_ms + LOSS_TOLD_MS:
-            found.append(one)
+    for switch in row.history:
+        if switch.cause == FAILBACK:
+            found = found[:-1] if found and found[-1].source == switch.target else found
+        elif lost_ms_of(switch) != 0 and now_ms < switch.at_ms + LOSS_TOLD_MS:
+            found.append(switch)
     return found
 
 
@@ -101,10 +101,10 @@ def short_title(row: VolumeGroup, most: int = MAX_TITLE) -> str:
 
 def app_title(view: View, row: VolumeGroup, most: int = MAX_TITLE) -> str:
     """Return the name of the group's stack if the stack has no other group; else `short_title`."""
-    stacks = {one.spec.stack for one in filter(None, map(view.service_named, row.services))}
-    own = (one.spec.name for one in view.services.values() if one.spec.stack in stacks)
+    stacks = {service.spec.stack for service in filter(None, map(view.service_named, row.services))}
+    own = (service.spec.name for service in view.services.values() if service.spec.stack in stacks)
     is_only = len(stacks) == 1 and all(
-        x.id == row.id for one in own for x in volume_groups_of(view, one)
+        x.id == row.id for address in own for x in volume_groups_of(view, address)
     )
     return (is_only and stacks.pop()) or short_title(row, most)
 

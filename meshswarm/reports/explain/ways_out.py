@@ -52,16 +52,16 @@ def ways_out(view: View, outage: Outage) -> list[Remedy]:
             step = f"take the standby on {name_of(view, best[0])}"
             command = f"meshswarm volume takeover {volume}"
             return [*ways, Remedy("standby", step, harm, command, volume)]
-        for one in row.standbys:
-            if one.state is not CopyState.COPYING and one.node_id in view.nodes:
-                step = f"bring the standby on {name_of(view, one.node_id)} back"
+        for standby in row.standbys:
+            if standby.state is not CopyState.COPYING and standby.node_id in view.nodes:
+                step = f"bring the standby on {name_of(view, standby.node_id)} back"
                 ways.append(Remedy("wait", step, "it lacks the last writes"))
         forget = prospect_of_data(view, row).command
     restores = [*_from_repository(view, outage)]
     restores += _from_nodes(view, outage) if row is None else ()
     if row is not None and (lost := last_retained(view, row)):
-        saved = (backups.backup_of(view, one.subject) for one in restores)
-        saved_ms = max((one.started_at_ms for one in saved if one), default=0)
+        saved = (backups.backup_of(view, remedy.subject) for remedy in restores)
+        saved_ms = max((backup.started_at_ms for backup in saved if backup), default=0)
         is_newer = lost.at_ms > max(saved_ms, row.stream.archive.until_ms)
         restores.insert(0 if is_newer else len(restores), failback(view, row, lost))
     harm = f"this gives up {listed(outage.data, most=3)}"
@@ -89,8 +89,8 @@ def _new_start(view: View, outage: Outage) -> str:
     if (service := view.service_named(outage.service)) is not None:
         task = service.spec.task
         seeded = {use.target for use in task.files if use.form is FileForm.SEED}
-        lost = (one for one in task.mounts if one.source in outage.data)
-        if any(one.content or one.target in seeded for one in lost):
+        lost = (mount for mount in task.mounts if mount.source in outage.data)
+        if any(mount.content or mount.target in seeded for mount in lost):
             return "start without the data; a copied folder may get its deployed files again"
     return "start empty"
 
@@ -100,7 +100,9 @@ def without_ways(message: str, commands: Iterable[str]) -> str:
 
     Below the ordered ways out, a single way would read as the advised one.
     """
-    ends = tuple(f": {one}" for one in map(str.strip, commands) if one.startswith("meshswarm "))
+    ends = tuple(
+        f": {command}" for command in map(str.strip, commands) if command.startswith("meshswarm ")
+    )
     return "; ".join(clause for clause in message.split("; ") if not clause.endswith(ends))
 
 
@@ -115,10 +117,10 @@ def _waiting(view: View, outage: Outage) -> Iterator[Remedy]:
 def _from_repository(view: View, outage: Outage) -> Iterator[Remedy]:
     """Yield a restore for each service that mounts the data. Co-located ones wait together."""
     owned: dict[str, list[backups.Data]] = {}
-    for one in backups.data_in(view) if view.backups else ():
-        if one.node_id == outage.node_id and one.name in outage.data and one.services:
-            owner = outage.service if outage.service in one.services else one.services[0]
-            owned.setdefault(owner, []).append(one)
+    for other in backups.data_in(view) if view.backups else ():
+        if other.node_id == outage.node_id and other.name in outage.data and other.services:
+            owner = outage.service if outage.service in other.services else other.services[0]
+            owned.setdefault(owner, []).append(other)
     for owner, data in owned.items():
         backup = backups.backup_of(view, owner)
         if backup is not None and (harm := _harm_of(view, backup, owner, data)):
@@ -140,8 +142,10 @@ def _replica(view: View, owner: str, data: backups.Data) -> str:
 def _harm_of(view: View, backup: Backup, owner: str, data: list[backups.Data]) -> str:
     """Return what a restore loses; empty if the backup brings none of this data back."""
     specs = (job.spec.service.backup for job in view.jobs.values())
-    rebuilt = {name for one in specs if one and one.service == owner for name in one.rebuilds}
-    parts = {one.name: backups.part_for(backup, one) for one in data if one.name not in rebuilt}
+    rebuilt = {name for spec in specs if spec and spec.service == owner for name in spec.rebuilds}
+    parts = {
+        other.name: backups.part_for(backup, other) for other in data if other.name not in rebuilt
+    }
     lacking = [name for name, part in parts.items() if part is None]
     harm = "later writes are lost"
     if lacking:
@@ -153,7 +157,7 @@ def _harm_of(view: View, backup: Backup, owner: str, data: list[backups.Data]) -
 
 def _from_nodes(view: View, outage: Outage) -> Iterator[Remedy]:
     """Yield a restore for each volume whose scheduled backup is on a node that is up."""
-    for job in sorted(view.jobs.values(), key=lambda one: one.spec.name):
+    for job in sorted(view.jobs.values(), key=lambda job: job.spec.name):
         spec = job.spec.service.backup
         if spec is None or spec.volume not in outage.data:
             continue

@@ -36,20 +36,20 @@ def of_backups(view: View, now_ms: int) -> Iterator[Problem]:
         has_data = any(data.services and not data.is_excluded for data in backups.data_in(view))
         said = "backups are disabled, so no new ones are made"
         yield _lack("backup", said, "", ENABLE, WARNING if has_data else ADVICE)
-    for one in backups.troubles(view, now_ms):
-        code, remedies = _CODES[one.kind], run(one.command)
-        yield Problem(code, one.subject, one.headline, one.reason, remedies=remedies)
+    for trouble in backups.troubles(view, now_ms):
+        code, remedies = _CODES[trouble.kind], run(trouble.command)
+        yield Problem(code, trouble.subject, trouble.headline, trouble.reason, remedies=remedies)
     yield from _of_databases(view) if plan else ()
     command, bare = "meshswarm backup run" if plan and plan.is_enabled else ENABLE, unsaved
-    for job in sorted(view.jobs.values(), key=lambda one: one.spec.name):
+    for job in sorted(view.jobs.values(), key=lambda job: job.spec.name):
         spec = job.spec.service.backup
         if spec is not None and (job.spec.schedule or spec.to):
-            own = [one for one in unsaved if spec.node in (None, one.node)]
+            own = [data for data in unsaved if spec.node in (None, data.node)]
             yield from _of_keeper(view, spec, own, command)
             if job.spec.schedule and not job.is_paused:  # a dump stands for its service's data
                 saved = {d for d in own if d.name == spec.volume or spec.service in d.services}
-                bare = [one for one in bare if one not in saved]
-    if names := sorted({one.name for one in bare}):
+                bare = [data for data in bare if data not in saved]
+    if names := sorted({data.name for data in bare}):
         said = f"{listed(names, most=MOST_NAMED)} {'has' if len(names) == 1 else 'have'} no backup"
         yield _lack("backup", f"{said} yet" if plan and plan.is_enabled else said, "", command)
 
@@ -66,12 +66,17 @@ def _lack(
 def _of_databases(view: View) -> Iterator[Problem]:
     """Yield the databases whose files are saved while they change, without a snapshot or a dump."""
     dumps = filter(None, (job.spec.service.backup for job in view.jobs.values()))
-    dumped = {one.service for one in dumps if one.before}
-    data = [one for one in backups.data_in(view) if not one.is_excluded]
-    live = {name for one in data if one.name not in groups_by_volume(view) for name in one.services}
-    parts = [one for row in backups.newest_first(view)[:1] for one in row.parts]
-    torn = {slot.rpartition(".")[0] for one in parts if one.is_torn for slot in one.slots}
-    live |= {one.slots[0].rpartition(".")[0] for one in parts if one.target and one.size_bytes}
+    dumped = {spec.service for spec in dumps if spec.before}
+    data = [data for data in backups.data_in(view) if not data.is_excluded]
+    live = {
+        name
+        for other in data
+        if other.name not in groups_by_volume(view)
+        for name in other.services
+    }
+    parts = [part for row in backups.newest_first(view)[:1] for part in row.parts]
+    torn = {slot.rpartition(".")[0] for part in parts if part.is_torn for slot in part.slots}
+    live |= {part.slots[0].rpartition(".")[0] for part in parts if part.target and part.size_bytes}
     for service in filter(None, map(view.service_named, sorted(live - dumped))):
         name, kind = service.spec.name, database_of(service.spec.task)
         if kind and not service.spec.mode.is_job and not service.spec.standby:
@@ -87,7 +92,7 @@ def _of_keeper(
 ) -> Iterator[Problem]:
     """Yield what is wrong with the node that keeps the backups of a volume."""
     said, keeper = f"the backups of {spec.volume} go to", view.node_named(spec.to or "")
-    homes = [one.node for one in unsaved if one.name == spec.volume and one.node]
+    homes = [data.node for data in unsaved if data.name == spec.volume and data.node]
     if spec.to is not None and (keeper is None or is_lost(view, keeper.id)):
         said += f" {spec.to}, which {'is down' if keeper else 'is not a node of the cluster'}"
         yield _lack(spec.volume, said, "name another node under `to`", "meshswarm node ls")

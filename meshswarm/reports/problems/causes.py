@@ -36,7 +36,11 @@ class Causes:
 
     def __init__(self, view: View, problems: Iterable[Problem], now_ms: int) -> None:
         self._view = view
-        self._keys = {(one.code, one.subject): one.key for one in problems if one.is_trouble}
+        self._keys = {
+            (problem.code, problem.subject): problem.key
+            for problem in problems
+            if problem.is_trouble
+        }
         self._lost: dict[NodeId, str] = {}
         self._hit_services: dict[ServiceId, str] = {}
         self._hit_stacks: dict[str | None, str] = {}
@@ -52,7 +56,7 @@ class Causes:
     def _note_tasks(self, node_id: NodeId, key: str, *, is_fresh: bool) -> None:
         """Note the services that have just lost tasks with the node, or still miss them."""
         view = self._view
-        for task in (view.tasks[one] for one in view.tasks_by_node.get(node_id, ())):
+        for task in (view.tasks[task_id] for task_id in view.tasks_by_node.get(node_id, ())):
             if task.is_live or task.status.state is TaskState.LOST:
                 if is_fresh or task.is_live or task.service_id in view.unplaced:
                     self._hit_services.setdefault(task.service_id, key)
@@ -93,7 +97,7 @@ class Causes:
             yield self._key(name, Code.ROLLOUT_FAILED)
             return
         needed = self._dependencies(service)
-        yield from (self._hit_services.get(one.id) for one in (service, *needed))
+        yield from (self._hit_services.get(other.id) for other in (service, *needed))
         yield self._hit_stacks.get(service.spec.stack)
         yield from self._of_preemptions(service)
         for task in view.tasks_of(service.id):
@@ -108,12 +112,12 @@ class Causes:
         if code is Code.REQUESTS_FAILING:
             yield self._key(name, *down)
         # The store refuses cycles of dependencies, so some service is left without a cause.
-        yield from (self._key(one.spec.name, *down) for one in reversed(needed))
+        yield from (self._key(service.spec.name, *down) for service in reversed(needed))
 
     def _of_preemptions(self, service: Service) -> Iterator[str]:
         """Yield the nodes that were lost just before a task of the service was preempted."""
         view = self._view
-        for task in (one for one in view.tasks_of(service.id) if one.ending is Reason.PREEMPTED):
+        for task in (task for task in view.tasks_of(service.id) if task.ending is Reason.PREEMPTED):
             at_ms = task.status.since_ms if task.status.state.is_terminal else view.clock_ms
             for node_id, key in self._lost.items():
                 if 0 <= at_ms - view.nodes[node_id].since_ms < FRESH_MS:
@@ -130,8 +134,8 @@ class Causes:
     def _dependencies(self, service: Service) -> list[Service]:
         """Return the services that this one depends on, also indirectly, the nearest first."""
         found, seen = [service], {service.id}
-        for one in found:
-            for dependency in one.spec.depends_on:
+        for other_service in found:
+            for dependency in other_service.spec.depends_on:
                 other = self._view.service_named(dependency.service)
                 if other is not None and other.id not in seen:
                     seen.add(other.id)
@@ -142,4 +146,4 @@ class Causes:
         if self._lost:
             named = [self._view.node_ids.get(name) for name in (spec.node, spec.to) if name]
             found = [] if spec.node else present_holders(self._view, spec.volume)
-            yield from (self._lost.get(one) for one in (*found, *named) if one)
+            yield from (self._lost.get(node_id) for node_id in (*found, *named) if node_id)

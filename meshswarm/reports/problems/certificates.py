@@ -52,7 +52,9 @@ def of_dns(view: View, now_ms: int) -> Iterator[Problem]:
 def of_middlewares(view: View) -> Iterator[Problem]:
     """Yield a problem for each service with middlewares that no router uses."""
     sources = sources_of(view.services.values()) if ENTRY in view.service_ids else []
-    for source, found in groupby(unused_middlewares(route(sources)), key=lambda one: one[0]):
+    for source, found in groupby(
+        unused_middlewares(route(sources)), key=lambda middleware: middleware[0]
+    ):
         names, app = [name for _, name in found], source.stack or source.name
         said = f"no router uses the middleware {listed(names)} of {source.name}"
         why = f"add the label traefik.http.routers.ROUTER.middlewares={','.join(names)}"

@@ -23,14 +23,14 @@ class Hit:
     @property
     def besides(self) -> str:
         """Return a clause about lost writes, copies and takeovers that `lead` omits; else ""."""
-        losses = [one.lost_ms for one in self.others if one.is_loss]
+        losses = [problem.lost_ms for problem in self.others if problem.is_loss]
         clauses = []
         if losses and not self.lead.is_loss:
             most_ms = None if None in losses else max(filter(None, losses), default=0)
             clauses.append(f"lost {writes_in_words(most_ms)}")
         if self.lead.code is Code.RECOVERED and any(x.code in _UNPROTECTED for x in self.others):
             clauses.append("lacks a standby")
-        if any(one.code is Code.TAKEOVER_RUNNING for one in self.others):
+        if any(problem.code is Code.TAKEOVER_RUNNING for problem in self.others):
             clauses.append("is about to fail over")
         return f"it {', and '.join(clauses)}" if clauses else ""
 
@@ -49,9 +49,9 @@ class Fold:
     def hits(self) -> list[Hit]:
         """Return the effects on each app, the worst first. Advice is left out."""
         by_app: dict[str, list[Problem]] = {}
-        for one in self.effects:
-            if one.app and (one.is_trouble or one.code is Code.RECOVERED):
-                by_app.setdefault(one.app, []).append(one)
+        for problem in self.effects:
+            if problem.app and (problem.is_trouble or problem.code is Code.RECOVERED):
+                by_app.setdefault(problem.app, []).append(problem)
         ordered = (sorted(some, key=_telling) for some in by_app.values())
         return [Hit(lead, tuple(others)) for lead, *others in ordered]
 
@@ -66,21 +66,21 @@ def folded(problems: Sequence[Problem]) -> list[Fold]:
 
     A problem whose cause is not among these stands for itself.
     """
-    by_key = {one.key: one for one in reversed(problems)}
+    by_key = {problem.key: problem for problem in reversed(problems)}
     effects: dict[int, list[Problem]] = {}
     roots = []
-    for one in problems:
-        *_, root = one, *causes_of(one, by_key)
-        if root is one:
-            roots.append(one)
+    for problem in problems:
+        *_, root = problem, *causes_of(problem, by_key)
+        if root is problem:
+            roots.append(problem)
         else:
-            effects.setdefault(id(root), []).append(one)
-    folds = [Fold(one, tuple(effects.get(id(one), ()))) for one in roots]
+            effects.setdefault(id(root), []).append(problem)
+    folds = [Fold(problem, tuple(effects.get(id(problem), ()))) for problem in roots]
     return sorted(folds, key=_worst)
 
 
 def _worst(fold: Fold) -> tuple[int, int, str]:
-    return min(map(rank_of, (fold.cause, *(one for one in fold.effects if one.app))))
+    return min(map(rank_of, (fold.cause, *(problem for problem in fold.effects if problem.app))))
 
 
 def causes_of(problem: Problem, by_key: dict[str, Problem]) -> Iterator[Problem]:

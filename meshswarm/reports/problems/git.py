@@ -21,17 +21,21 @@ def of_git(view: View, now_ms: int) -> Iterator[Problem]:
     for row in view.git_stacks.values():
         if row.outcome.is_bad:
             yield evolve(_of_commit(Code.COMMIT_FAILED, row), occurrence=row.commit.id)
-    for one in _lasting(view):
-        yield evolve(one, is_due=now_ms - one.since_ms >= PATIENCE_MS)
+    for problem in _lasting(view):
+        yield evolve(problem, is_due=now_ms - problem.since_ms >= PATIENCE_MS)
 
 
 def _lasting(view: View) -> Iterator[Problem]:
-    followed = {name: one for name, one in view.git_sources.items() if is_followed(view, one)}
+    followed = {
+        name: git_source
+        for name, git_source in view.git_sources.items()
+        if is_followed(view, git_source)
+    }
     for name, source in followed.items():
         if source.trouble:
             said, why = f"git source {name} cannot be read", reason_line(source.trouble)
             yield Problem(Code.GIT_UNREADABLE, name, said, why, since_ms=source.trouble_since_ms)
-    for row in (one for one in view.git_stacks.values() if one.source in followed):
+    for row in (stack for stack in view.git_stacks.values() if stack.source in followed):
         if row.outcome is SyncOutcome.PENDING and row.reason and not followed[row.source].trouble:
             yield _of_commit(Code.COMMIT_WAITS, row)
         if row.drift and not row.held_by:
@@ -39,8 +43,8 @@ def _lasting(view: View) -> Iterator[Problem]:
                 Code.DRIFT,
                 row.name,
                 f"stack {row.name} differs from git source {row.source}",
-                "; ".join(drift_line(*one) for one in sorted(row.drift.items())),
-                since_ms=min(one.at_ms for one in row.drift.values()),
+                "; ".join(drift_line(*pair) for pair in sorted(row.drift.items())),
+                since_ms=min(drift.at_ms for drift in row.drift.values()),
                 app=row.name,
             )
 

@@ -31,7 +31,9 @@ TABLES = (
 )
 """The tables from which problems are derived."""
 
-_RANKS: dict[Severity | Code, int] = {one: rank for rank, one in enumerate((*Severity, *Code))}
+_RANKS: dict[Severity | Code, int] = {
+    member: rank for rank, member in enumerate((*Severity, *Code))
+}
 
 
 def problems_in(view: View, now_ms: int, measures: Measures | None = None) -> list[Problem]:
@@ -52,10 +54,10 @@ def problems_in(view: View, now_ms: int, measures: Measures | None = None) -> li
     ]
     for job in view.jobs.values():
         found += of_job(view, job)
-    for service in (one for one in view.services.values() if not is_trial(one)):
+    for service in (service for service in view.services.values() if not is_trial(service)):
         found += of_service(view, service, at_ms, measures.requests.get(service.id))
-    told = {one.app for one in found if one.code is Code.ROLLOUT_FAILED}
-    found += (one for one in of_releases(view, at_ms) if one.app not in told)
+    told = {problem.app for problem in found if problem.code is Code.ROLLOUT_FAILED}
+    found += (problem for problem in of_releases(view, at_ms) if problem.app not in told)
     return _with_causes(view, [*found, *_recovered(view, found)], at_ms)
 
 
@@ -74,7 +76,9 @@ def rank_of(problem: Problem) -> tuple[int, int, str]:
 
 def _with_causes(view: View, found: Sequence[Problem], now_ms: int) -> list[Problem]:
     causes = Causes(view, found, now_ms)
-    return sorted((evolve(one, cause=causes.cause_of(one)) for one in found), key=rank_of)
+    return sorted(
+        (evolve(problem, cause=causes.cause_of(problem)) for problem in found), key=rank_of
+    )
 
 
 def _of_managers(view: View, now_ms: int, measures: Measures) -> Iterator[Problem]:
@@ -90,11 +94,13 @@ def _of_managers(view: View, now_ms: int, measures: Measures) -> Iterator[Proble
 def _recovered(view: View, found: Sequence[Problem]) -> Iterator[Problem]:
     """Yield the apps that have lost tasks with a node that is still down, and work again."""
     troubled = {
-        one.app for one in found if one.is_trouble and one.code.check in ("services", "data")
+        problem.app
+        for problem in found
+        if problem.is_trouble and problem.code.check in ("services", "data")
     }
-    for node in (one for one in view.sorted_nodes() if one.state is NodeState.DOWN):
-        lost = (one for one in view.tasks_on(node.id) if one.status.state is TaskState.LOST)
-        lost = (one for one in lost if one.status.since_ms >= node.since_ms)  # in this outage
-        hit = (one for one in lost if one.slot and one.service_id not in view.runs)
-        for app in sorted({one.stack or one.service_name for one in hit} - troubled - {ENTRY}):
+    for node in (node for node in view.sorted_nodes() if node.state is NodeState.DOWN):
+        lost = (task for task in view.tasks_on(node.id) if task.status.state is TaskState.LOST)
+        lost = (task for task in lost if task.status.since_ms >= node.since_ms)  # in this outage
+        hit = (task for task in lost if task.slot and task.service_id not in view.runs)
+        for app in sorted({task.stack or task.service_name for task in hit} - troubled - {ENTRY}):
             yield Problem(Code.RECOVERED, app, f"{app} works again", node=node.name, app=app)

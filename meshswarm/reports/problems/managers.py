@@ -135,7 +135,7 @@ def of_witness(view: View, answers: Sequence[Answer], now_ms: int) -> Iterator[P
     if leader is None or not view.is_witness(leader.id):
         return
     events = view.nodes[leader.id].events
-    since_ms = max((one.at_ms for one in events if one.event == LEADER), default=now_ms)
+    since_ms = max((event.at_ms for event in events if event.event == LEADER), default=now_ms)
     if now_ms - since_ms > HAND_OVER_MS:
         code, said = (
             Code.WITNESS_LEADS,

@@ -53,15 +53,15 @@ _OLD_HARM = "only old data is deleted"
 def of_nodes(view: View, start: str) -> Iterator[Problem]:
     """Yield the problems of all nodes. `start` is the command that starts one."""
     nodes, overlay = view.sorted_nodes(), Overlay(view)
-    if held := [one for one in nodes if is_held(one) and one.state is not NodeState.DOWN]:
-        names = first_few([one.name for one in held], MAX_NAMED)
+    if held := [node for node in nodes if is_held(node) and node.state is not NodeState.DOWN]:
+        names = first_few([node.name for node in held], MAX_NAMED)
         said = f"mass outage: {len(held)} of {len(nodes)} nodes fell silent at once"
         why = f"the tasks of {names} are not replaced yet"
-        since_ms = min(one.held_since_ms for one in held)
+        since_ms = min(node.held_since_ms for node in held)
         yield Problem(Code.MASS_OUTAGE, "cluster", said, more=(why,), since_ms=since_ms)
     for node in nodes:
         yield from _of_state(view, node, start.format(name=node.name))
-        yield from (_with_use(one, _use_of(node)) for one in _of_health(node))
+        yield from (_with_use(problem, _use_of(node)) for problem in _of_health(node))
         if node.state is not NodeState.DOWN:
             yield from _of_drain(view, node)
             yield from _of_host(node)
@@ -129,7 +129,7 @@ def _of_state(view: View, node: Node, start: str) -> Iterator[Problem]:
 def _margin(view: View, node: Node) -> str:
     """Return a clause if the node is a manager, and no further manager may fail."""
     managers: Sequence[Node] = [x for x in view.sorted_nodes() if x.role is NodeRole.MANAGER]
-    left = [one.name for one in managers if one.state is not NodeState.DOWN]
+    left = [manager.name for manager in managers if manager.state is not NodeState.DOWN]
     is_thin = node in managers and node.name not in left and len(left) == len(managers) // 2 + 1
     return ", and no further manager may fail" if is_thin else ""
 
@@ -137,9 +137,13 @@ def _margin(view: View, node: Node) -> str:
 def _taken_over(view: View, node: Node) -> Iterator[str]:
     """Yield the takeovers from a lost node that have lost nothing. A loss is a problem itself."""
     for row in sorted_groups(view):
-        for one in row.history:
-            if one.source == node.id and one.at_ms >= node.since_ms and lost_ms_of(one) == 0:
-                yield switched(view, row, one)
+        for switch in row.history:
+            if (
+                switch.source == node.id
+                and switch.at_ms >= node.since_ms
+                and lost_ms_of(switch) == 0
+            ):
+                yield switched(view, row, switch)
 
 
 def cure_for(node: Node) -> str:
@@ -149,7 +153,7 @@ def cure_for(node: Node) -> str:
 
 def _of_drain(view: View, node: Node) -> Iterator[Problem]:
     if node.availability is Availability.DRAIN:
-        for task in [one for one in view.tasks_on(node.id) if one.is_live and one.slot][:1]:
+        for task in [task for task in view.tasks_on(node.id) if task.is_live and task.slot][:1]:
             said = f"node {node.name} is drained, but still runs {task.service_name}"
             yield Problem(Code.DRAIN_WAITS, node.name, said, why_here(view, task, view.clock_ms))
 
@@ -231,4 +235,6 @@ def _with_use(problem: Problem, use: Mapping[str, int]) -> Problem:
 
 
 def _last_ms(node: Node, event: str) -> int:
-    return max((one.at_ms for one in node.events if one.event == event), default=0)
+    return max(
+        (node_event.at_ms for node_event in node.events if node_event.event == event), default=0
+    )

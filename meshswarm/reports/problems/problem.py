@@ -106,7 +106,9 @@ class Problem:
     @property
     def advised(self) -> Remedy | None:
         """Return the least harmful remedy that has a command. Giving data up is never advised."""
-        return next((one for one in self.remedies if one.command and one.kind != "empty"), None)
+        return next(
+            (remedy for remedy in self.remedies if remedy.command and remedy.kind != "empty"), None
+        )
 
     @property
     def harmless(self) -> Remedy | None:
@@ -154,7 +156,12 @@ def problem_row(problem: Problem) -> dict[str, object]:
         "cause": problem.cause or None,
         "details": list(problem.details),
         "remedies": [
-            {"step": one.step, "harm": one.harm, "command": one.command, "node": one.node or None}
-            for one in problem.remedies
+            {
+                "step": remedy.step,
+                "harm": remedy.harm,
+                "command": remedy.command,
+                "node": remedy.node or None,
+            }
+            for remedy in problem.remedies
         ],
     }

@@ -65,9 +65,9 @@ def of_service(
             *_of_requests(view, service, requests),
             *_of_image(view, service),
         ]
-    for one in found:
-        names = tuple(dict.fromkeys((one.subject, service.spec.name)))
-        yield evolve(one, services=names, app=service.spec.stack or one.subject)
+    for problem in found:
+        names = tuple(dict.fromkeys((problem.subject, service.spec.name)))
+        yield evolve(problem, services=names, app=service.spec.stack or problem.subject)
 
 
 def of_job(view: View, job: Job) -> Iterator[Problem]:
@@ -116,7 +116,7 @@ def of_releases(view: View, now_ms: int) -> Iterator[Problem]:
                     f"revision {failed.number} of stack {name} failed and was rolled back",
                     failed.reason + data,
                     since_ms=latest.created_at_ms,
-                    services=tuple(one.name for one in failed.spec.services),
+                    services=tuple(service.name for service in failed.spec.services),
                     app=name,
                     occurrence=str(failed.number),
                 )
@@ -157,9 +157,9 @@ def _of_rollout(view: View, service: Service, now_ms: int) -> Iterator[Problem]:
 
 
 def _of_memory(view: View, service: Service, now_ms: int) -> Iterator[Problem]:
-    tasks = (view.tasks[one] for one in view.tasks_by_service.get(service.id, ()))
-    hit = (one for one in tasks if one.status.memory_killed_at_ms and one.is_live)
-    task = max(hit, key=lambda one: one.status.memory_killed_at_ms, default=None)
+    tasks = (view.tasks[task_id] for task_id in view.tasks_by_service.get(service.id, ()))
+    hit = (task for task in tasks if task.status.memory_killed_at_ms and task.is_live)
+    task = max(hit, key=lambda task: task.status.memory_killed_at_ms, default=None)
     if task is None or now_ms - (at_ms := task.status.memory_killed_at_ms) >= KILLED_MS:
         return
     name, limit = service.spec.name, view.spec_of(task).task.limits.memory_bytes
@@ -181,7 +181,7 @@ def _more_memory(service: Service, limit: int) -> Remedy:
 
 def _is_plainly_well(view: View, service: Service) -> bool:
     """Return True for most services that are well, without the cost of looking at their slots."""
-    tasks = (view.tasks[one] for one in view.tasks_by_service.get(service.id, ()))
+    tasks = (view.tasks[task_id] for task_id in view.tasks_by_service.get(service.id, ()))
     live = [task for task in tasks if task.is_live]
     is_full = len({task.slot for task in live}) == service.spec.replicas
     is_calm = all(not task.attempt and is_known_well(view, task) for task in live)
@@ -205,19 +205,23 @@ def _of_replicas(view: View, service: Service, now_ms: int) -> Iterator[Problem]
     if is_stopped(service.spec) or _is_plainly_well(view, service):
         return
     replicas = _replicas(view, service, now_ms)
-    missing = [one for one in replicas if not one.serves and not is_unwatched(view, one.slot)]
+    missing = [
+        replica
+        for replica in replicas
+        if not replica.serves and not is_unwatched(view, replica.slot)
+    ]
     if service.spec.mode.is_global and not replicas:
         why = "each node is drained, or does not meet its constraints"
         said = f"{name} runs nowhere"
         yield Problem(Code.SERVICE_DOWN, name, said, why, severity=WARNING, is_due=False)
-    elif not all(one.serves for one in replicas) and (outage := outage_of(view, service)):
+    elif not all(replica.serves for replica in replicas) and (outage := outage_of(view, service)):
         yield of_outage(view, outage)
-    elif crashing := [one for one in replicas if one.history.is_crashing]:
+    elif crashing := [replica for replica in replicas if replica.history.is_crashing]:
         yield _of_crashes(service, crashing, is_down=len(missing) == len(replicas))
     elif missing:
         yield _of_missing(view, service, missing, len(replicas), now_ms)
-    elif fresh := [one for one in replicas if one.history.is_fresh]:
-        history = max((one.history for one in fresh), key=lambda one: one.failures)
+    elif fresh := [replica for replica in replicas if replica.history.is_fresh]:
+        history = max((replica.history for replica in fresh), key=lambda history: history.failures)
         times = "a failure" if history.failures == 1 else f"{history.failures} failures in a row"
         yield Problem(
             Code.RESTARTED,
@@ -257,8 +261,8 @@ def _of_missing(
     view: View, service: Service, missing: Sequence[Replica], wanted: int, now_ms: int
 ) -> Problem:
     name, is_down = service.spec.name, len(missing) == wanted
-    troubled = [one for one in missing if one.tone is Tone.WARN]
-    first, times = (troubled or missing)[0], [one.since_ms for one in troubled or missing]
+    troubled = [replica for replica in missing if replica.tone is Tone.WARN]
+    first, times = (troubled or missing)[0], [replica.since_ms for replica in troubled or missing]
     since_ms = max(times) if is_down else min(times)
     short = f"{name} is {count(len(missing), 'replica')} short"
     if troubled and first.reason is Reason.MOUNT_FAILED and not first.history.failures:
@@ -338,7 +342,7 @@ def _of_run(view: View, service: Service, row: Run, now_ms: int) -> Iterator[Pro
         yield _failed_run(name, row)
     elif not row.phase.is_over:
         replicas = _replicas(view, service, now_ms)
-        if first := next((one for one in replicas if one.tone is Tone.WARN), None):
+        if first := next((replica for replica in replicas if replica.tone is Tone.WARN), None):
             yield Problem(
                 Code.JOB_STUCK,
                 name,

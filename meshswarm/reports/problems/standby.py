@@ -89,18 +89,18 @@ def findings(view: View, now_ms: int, service: str | None = None) -> Iterator[Gr
         if service in (None, *names):
             stacks = (row.spec.stack for row in filter(None, map(view.service_named, names)))
             app = next(filter(None, (*stacks, *names)), "")
-            yield from (evolve(one, services=names, app=app or one.subject) for one in found)
+            yield from (evolve(item, services=names, app=app or item.subject) for item in found)
 
-    for row in (one for one in sorted_groups(view) if not one.is_ended):
+    for row in (group for group in sorted_groups(view) if not group.is_ended):
         yield from of(tuple(row.services), _of_volume_group(view, row, now_ms))
     for held in (x for x in view.held_volumes.values() if x.unnamed_of or x.unnamed_left):
         yield from of((held.service,), _of_unnamed(view, held))
     wishes = wishes_in(view)
     for wanted in wishes.groups:
-        yield from of(tuple(one.name for one in wanted.members), _unformed(view, wanted))
+        yield from of(tuple(member.name for member in wanted.members), _unformed(view, wanted))
     for unit in wishes.units:
-        divided = (_divided(view, *one) for one in divisions(view, unit, wishes))
-        yield from of(tuple(one.name for one in unit.members), divided)
+        divided = (_divided(view, *division) for division in divisions(view, unit, wishes))
+        yield from of(tuple(member.name for member in unit.members), divided)
 
 
 def findings_of(view: View, service: Service, now_ms: int) -> list[GroupFinding]:
@@ -157,7 +157,7 @@ def _of_volume_group(view: View, row: VolumeGroup, now_ms: int) -> Iterator[Grou
     elif not is_lost(view, row.primary):
         yield from _remarks(row) if row.policy.streams else ()
         yield from (evolve(x, node=x.node or _lost(view)) for x in _of_places(view, row, now_ms))
-        yield from (_weak(row, one) for one in _weak_policy(row))
+        yield from (_weak(row, reason) for reason in _weak_policy(row))
 
 
 def _of_places(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
@@ -166,7 +166,7 @@ def _of_places(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFindi
     The loss of a host changes those nodes, so it is the cause of all that name no other.
     """
     yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
-    yield from (_weak(row, one) for one in (*_crowding(view, row), *_weak_votes(view, row)))
+    yield from (_weak(row, reason) for reason in (*_crowding(view, row), *_weak_votes(view, row)))
     if why := tuple(failed_checks(view, row)):
         said = f"{short_title(row)} lacks a standby that can take over"
         code, is_due = Code.STANDBY_MISSING, not _gets_new_copy(view, row)
@@ -202,8 +202,8 @@ def _remarks(row: VolumeGroup) -> Iterator[GroupFinding]:
 def _of_history(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
     """Yield what the takeovers and the failback of the last day have lost."""
     volume, name, last = row.main_volume, short_title(row), row.last_switch
-    recent = [one for one in row.history if now_ms < one.at_ms + losses.LOSS_TOLD_MS]
-    for back in [one for one in recent if one.cause == FAILBACK][-1:]:
+    recent = [switch for switch in row.history if now_ms < switch.at_ms + losses.LOSS_TOLD_MS]
+    for back in [switch for switch in recent if switch.cause == FAILBACK][-1:]:
         said = f"{name} has given up writes in a failback"
         found = _of_loss(view, row, back, said, losses.switched(view, row, back), now_ms)
         yield evolve(found, lost_ms=None, is_due=False)  # there may have been no writes
@@ -309,8 +309,8 @@ def _weak_policy(row: VolumeGroup) -> Iterator[str]:
 
 def _weak_votes(view: View, row: VolumeGroup, title: str = "the data") -> Iterator[str]:
     cure = "use three managers, of which one may be a witness"
-    managers = [one for one in view.sorted_nodes() if one.role is NodeRole.MANAGER]
-    is_on_manager = any(one.id == row.primary for one in managers)
+    managers = [node for node in view.sorted_nodes() if node.role is NodeRole.MANAGER]
+    is_on_manager = any(manager.id == row.primary for manager in managers)
     if len(managers) < 3 and is_on_manager and row.standbys:
         yield (
             f"no standby could take {title} over if {name_of(view, row.primary)} went down, "
@@ -318,7 +318,7 @@ def _weak_votes(view: View, row: VolumeGroup, title: str = "the data") -> Iterat
         )
     # Without a majority, the primary of a streamed group cannot stop waiting for its standby.
     if len(managers) < 3 and (row.policy.streams or not is_on_manager):
-        for node in (one for one in managers if row.standby(one.id)):
+        for node in (manager for manager in managers if row.standby(manager.id)):
             yield (
                 f"the tasks with {title} would stop if {node.name} went down, since it has "
                 f"both their copy and a vote that the majority needs; {cure}"
@@ -376,7 +376,7 @@ def _awaiting_person(view: View, row: VolumeGroup, wait: Wait) -> tuple[str, tup
     way = prospect_of(view, row)
     if wait is not Wait.CAPACITY and (takers := takers_in_words(view, row)):
         return way.text, (_take_over(row, takers, "it may lack the last writes"),)
-    if all(is_lost(view, one) for one in whole_copies(view, row)):
+    if all(is_lost(view, node_id) for node_id in whole_copies(view, row)):
         data_way = prospect_of_data(view, row)
         empty = Remedy("empty", "start empty", "the data is given up", data_way.command)
         lost = last_retained(view, row)
@@ -386,10 +386,10 @@ def _awaiting_person(view: View, row: VolumeGroup, wait: Wait) -> tuple[str, tup
 
 def _of_copies(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
     present = 0
-    for one in (one for one in row.standbys if one.node_id in view.nodes):
-        node = view.nodes[one.node_id]
+    for standby in (standby for standby in row.standbys if standby.node_id in view.nodes):
+        node = view.nodes[standby.node_id]
         present += not is_lost(view, node.id) or now_ms < node.since_ms + PATIENCE_MS
-        yield from _of_copy(view, row, one, now_ms)
+        yield from _of_copy(view, row, standby, now_ms)
     if present < row.policy.copies:
         has = f"only {present} of {row.policy.copies} standbys" if present else "no standby"
         needs = "an active node that can run its services and has space in its volume pool"
@@ -399,31 +399,31 @@ def _of_copies(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFindi
 
 def _lost(view: View) -> str:
     """Return the name of a node that could keep copies if it were not down; else ""."""
-    down = (one for one in view.sorted_nodes() if is_lost(view, one.id))
-    return next((one.name for one in down if one.description.keeps_volume_groups), "")
+    down = (node for node in view.sorted_nodes() if is_lost(view, node.id))
+    return next((node.name for node in down if node.description.keeps_volume_groups), "")
 
 
-def _of_copy(view: View, row: VolumeGroup, one: Standby, now_ms: int) -> Iterator[GroupFinding]:
-    node, state = view.nodes[one.node_id], copy_state(view, row, one)
+def _of_copy(view: View, row: VolumeGroup, standby: Standby, now_ms: int) -> Iterator[GroupFinding]:
+    node, state = view.nodes[standby.node_id], copy_state(view, row, standby)
     found = partial(GroupFinding, subject=row.main_volume, node=node.name)
     copy, away = f"the copy of {short_title(row)} on {node.name}", Code.STANDBY_AWAY
     if is_lost(view, node.id) or node.why_unhealthy:
         state = "unhealthy" if node.why_unhealthy else "down"
         said = f"the standby of {losses.app_title(view, row)} on {node.name} is {state}"
         yield found(away, headline=said, since_ms=node.since_ms)
-    elif one.obstacle or one.state is CopyState.BEHIND:
+    elif standby.obstacle or standby.state is CopyState.BEHIND:
         yield found(
             Code.STANDBY_BEHIND,
             headline=f"{copy} {state}",
-            reason=one.obstacle,
-            since_ms=one.since_ms,
-            node=(not one.obstacle and _lost_primary(view, row, one)) or node.name,
-            is_due=now_ms >= one.since_ms + CATCH_UP_MS,
+            reason=standby.obstacle,
+            since_ms=standby.since_ms,
+            node=(not standby.obstacle and _lost_primary(view, row, standby)) or node.name,
+            is_due=now_ms >= standby.since_ms + CATCH_UP_MS,
         )
-    elif one.state is CopyState.COPYING:
+    elif standby.state is CopyState.COPYING:
         is_needed = len(takers_of(view, row)) < row.policy.copies
         code = Code.STANDBY_COPYING if is_needed else Code.VOLUME_CHANGING
-        yield found(code, headline=f"{copy} {state}", since_ms=one.since_ms, node="")
+        yield found(code, headline=f"{copy} {state}", since_ms=standby.since_ms, node="")
     elif node.availability is Availability.DRAIN and _gets_new_copy(view, row):
         said = f"{copy} is being replaced because {node.name} is drained"
         yield found(away, headline=said, remedies=())
@@ -435,17 +435,19 @@ def _of_copy(view: View, row: VolumeGroup, one: Standby, now_ms: int) -> Iterato
         yield found(away, headline=said, remedies=remedies)
 
 
-def _lost_primary(view: View, row: VolumeGroup, one: Standby) -> str:
+def _lost_primary(view: View, row: VolumeGroup, standby: Standby) -> str:
     """Return the name of the former primary, if the copy is behind since its loss; else ""."""
     last = row.last_switch
-    is_since = last is not None and one.since_ms <= last.at_ms + CATCH_UP_MS
+    is_since = last is not None and standby.since_ms <= last.at_ms + CATCH_UP_MS
     return name_of(view, last.source) if last and is_since and _is_away_since(view, last) else ""
 
 
 def _gets_new_copy(view: View, row: VolumeGroup) -> bool:
     copying = (x.node_id for x in row.standbys if x.state is CopyState.COPYING and not x.obstacle)
-    nodes = (view.nodes[one] for one in copying if not is_lost(view, one))
-    return any(one.availability is Availability.ACTIVE and not one.why_unhealthy for one in nodes)
+    nodes = (view.nodes[node_id] for node_id in copying if not is_lost(view, node_id))
+    return any(
+        node.availability is Availability.ACTIVE and not node.why_unhealthy for node in nodes
+    )
 
 
 def _of_stream(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
@@ -455,7 +457,7 @@ def _of_stream(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFindi
     if sync is not None and sync.state is not CopyState.COPYING:
         yield from found
         return
-    why = [one.text for one in found]
+    why = [finding.text for finding in found]
     if not tasks_using(view, row.primary, row.names):
         why = ["a copy becomes synchronous only while PostgreSQL runs"]
     yield GroupFinding(
@@ -466,7 +468,7 @@ def _of_stream(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFindi
         severity=WARNING if row.services else NOTE,
         since_ms=stream.alone_ms,
         remedies=run("meshswarm volume ls"),
-        node=next((one.node for one in found if one.node), ""),
+        node=next((finding.node for finding in found if finding.node), ""),
         is_due=now_ms >= stream.alone_ms + ALONE_MS and bool(row.services),
     )
 
@@ -478,7 +480,7 @@ def _unformed(view: View, wanted: Wanted) -> Iterator[GroupFinding]:
         return
     places = (pair for held in view.held_volumes.values() for pair in places_of(held).items())
     nodes = {node_id for name, node_id in places if name in wanted.names}
-    where, why = listed(sorted(name_of(view, one) for one in nodes)), ""
+    where, why = listed(sorted(name_of(view, node_id) for node_id in nodes)), ""
     node = view.nodes.get(min(nodes)) if nodes else None
     if slots := slots_to_carry(view, wanted):
         why = f"the data is in unnamed volumes until the next task of {listed(slots)} has started"

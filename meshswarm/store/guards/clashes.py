@@ -27,10 +27,10 @@ def refuse_clashes(view: View, specs: Sequence[ServiceSpec], stack: str | None =
 
     With `stack`, they take the place of all its services and jobs.
     """
-    present = [one.spec for one in view.sorted_services() if not is_of_job(view, one)]
+    present = [service.spec for service in view.sorted_services() if not is_of_job(view, service)]
     present += [job.spec.service for job in view.sorted_jobs()]
     names = {spec.name for spec in specs}
-    before = [one for one in present if one.name in names]
+    before = [spec for spec in present if spec.name in names]
     kept = [x for x in present if x.name not in names and (stack is None or x.stack != stack)]
     for find in (_of_ports, _of_aliases):
         found = dict(find(specs, [*kept, *specs]))
@@ -38,7 +38,7 @@ def refuse_clashes(view: View, specs: Sequence[ServiceSpec], stack: str | None =
             found.pop(key, None)
         if found:
             first, *more = found.values()
-            details = [one.message for one in more[:MOST_TOLD]]
+            details = [conflict.message for conflict in more[:MOST_TOLD]]
             raise Conflict(
                 f"{first.message}; nothing was changed", details=details, hint=first.hint
             )
@@ -48,8 +48,8 @@ def _of_ports(
     specs: Sequence[ServiceSpec], every: Sequence[ServiceSpec]
 ) -> Iterator[tuple[object, Conflict]]:
     """Yield each port that two services need, if one wants it on every node. Jobs take turns."""
-    users = PortUsers(one for one in every if open_ports(one.task))
-    for spec in (one for one in specs if open_ports(one.task)):
+    users = PortUsers(service for service in every if open_ports(service.task))
+    for spec in (service for service in specs if open_ports(service.task)):
         for port in ports_of(spec.task):
             for other, taken in users.of(port):
                 are_jobs = spec.mode.is_job and other.mode.is_job
@@ -89,7 +89,7 @@ def refuse_taken_names(view: View, stack: StackSpec) -> None:
     The volume `eu_data` of `shop` and the volume `data` of `shop_eu` are both `shop_eu_data`.
     """
     owners = Owners(view, (stack.name,))
-    had = {named for one in owners.specs if one.stack == stack.name for named, _ in uses_of(one)}
+    had = {named for spec in owners.specs if spec.stack == stack.name for named, _ in uses_of(spec)}
     for (kind, name), defines in (use for spec in specs_of(stack) for use in uses_of(spec)):
         if defines and name.startswith(f"{stack.name}_") and (kind, name) not in had:
             row = view.owners.get(f"{kind}/{name}")

@@ -16,9 +16,9 @@ SUBPATH_ENGINE = 26
 def stacks_in_manifest(view: View, manifest: Manifest) -> Iterator[str]:
     """Yield the stacks whose files the manifest claims to be, or lists among its blobs."""
     digests = {blob.digest for blob in manifest.blobs()}
-    for one in (manifest, *(image.manifest for image in view.images.values())):
-        if one.files is not None and one.config.digest in digests:
-            yield one.files.stack
+    for other in (manifest, *(image.manifest for image in view.images.values())):
+        if other.files is not None and other.config.digest in digests:
+            yield other.files.stack
 
 
 def stacks_in_mounts(view: View, spec: ServiceSpec) -> Iterator[str]:

@@ -49,7 +49,7 @@ def own_view(view: View, access: Access, tables: Collection[Table] = frozenset(T
     for table in tables:
         found = getattr(view, table.value).values()
         if table is Table.REVISIONS:
-            found = (one for numbered in found for one in numbered.values())
+            found = (revision for numbered in found for revision in numbered.values())
         rows[table.value] = reader.own(table, found)
     return build_view(view, **rows)
 
@@ -89,12 +89,12 @@ class _Reader:
         return evolve(node, description=facts)
 
     def _with_own_domains(self, entry: HttpEntry) -> HttpEntry:
-        own = tuple(one for one in entry.dns.domains if self._has_domain(one.name))
+        own = tuple(records for records in entry.dns.domains if self._has_domain(records.name))
         return evolve(entry, dns=evolve(entry.dns, domains=own))
 
     def _has_domain(self, name: str) -> bool:
         own = filter(self._is_own, self._view.services.values())
-        return any(name in hosts_of(served_labels(one.spec)) for one in own)
+        return any(name in hosts_of(served_labels(service.spec)) for service in own)
 
     def _has_part(self, part: Part) -> bool:
         return part.kind is not PartKind.DATA or self._has(VOLUME, part.name, *part.slots)
@@ -140,7 +140,7 @@ class _Reader:
                 return self._has(VOLUME, *row.names)
             case Image():
                 files = [row.manifest.files.stack] if row.manifest.files else []
-                stacks = {*files, *(one.stack for one in row.names)}
+                stacks = {*files, *(image.stack for image in row.names)}
                 return not stacks or not stacks.isdisjoint(("", *self._stacks))
             case Certificate():
                 return self._has_domain(row.name)

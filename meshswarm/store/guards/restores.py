@@ -28,7 +28,7 @@ def check_restore(view: View, row: Restore, client: str, *, is_limited: bool) ->
     if opening and row.rehearsal:  # its specs are checked like those of a deploy
         opening = evolve(opening, rehearsal=evolve(row.rehearsal, results=()))
     plain = Restore(opening=opening, **{name: getattr(row, name) for name in _ALLOWED})
-    is_data = {one.kind for one in row.parts} == {PartKind.DATA} or row.is_blank
+    is_data = {part.kind for part in row.parts} == {PartKind.DATA} or row.is_blank
     if row != plain or not is_data:
         raise Denied(f"drills and restores of images need the role admin, which {client} lacks")
     for part in row.parts:
@@ -36,7 +36,7 @@ def check_restore(view: View, row: Restore, client: str, *, is_limited: bool) ->
             raise Denied(f"{row.backup:.100} has no such data of {row.source_of(part.name):.100}")
     if not row.sources.keys() <= set(row.names):
         raise Denied("the restore names a source for data that it does not restore")
-    odd = [one for one in (*row.names, *row.sources.values()) if not VOLUME_NAME.fullmatch(one)]
+    odd = [name for name in (*row.names, *row.sources.values()) if not VOLUME_NAME.fullmatch(name)]
     if is_limited and (paths := [*row.folders.values(), *odd]):
         raise Denied(
             f"{client} is limited to stacks, and may not restore the host's path {paths[0]:.100}",
@@ -57,17 +57,24 @@ def _saved(view: View, row: Restore, part: Part) -> Part | None:
     wanted = (part.kind, row.source_of(part.name), part.snapshot, part.recovery)
     parts = backup.parts if backup else ()
     return next(
-        (one for one in parts if (one.kind, one.name, one.snapshot, one.recovery) == wanted), None
+        (
+            other
+            for other in parts
+            if (other.kind, other.name, other.snapshot, other.recovery) == wanted
+        ),
+        None,
     )
 
 
 def used_by_restore(view: View, row: Restore) -> Iterator[Named]:
     """Yield all that a restore reads, replaces, starts or stops."""
     saved = list(filter(None, (_saved(view, row, part) for part in row.parts)))
-    volumes = {row.source_of(one) for one in row.names} - {one.name for one in saved if one.target}
-    slots = {*row.slots, *row.trials, *(slot for one in saved for slot in one.slots)}
-    services = {slot.rpartition(".")[0] for slot in slots} | {one.service for one in row.imports}
-    services.update(one.name for one in (row.rehearsal.specs if row.rehearsal else ()))
+    volumes = {row.source_of(name) for name in row.names} - {
+        part.name for part in saved if part.target
+    }
+    slots = {*row.slots, *row.trials, *(slot for part in saved for slot in part.slots)}
+    services = {slot.rpartition(".")[0] for slot in slots} | {dump.service for dump in row.imports}
+    services.update(spec.name for spec in (row.rehearsal.specs if row.rehearsal else ()))
     if row.opening is not None:
         yield STACK, row.opening.stack
     else:

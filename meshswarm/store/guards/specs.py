@@ -116,8 +116,8 @@ FIELDS: Mapping[type, Reach] = {
 def unclassified(value: object) -> Iterator[str]:
     """Yield the fields, at any depth, that are not in `FIELDS` and differ from their defaults."""
     if isinstance(value, tuple):
-        for one in value:
-            yield from unclassified(one)
+        for item in value:
+            yield from unclassified(item)
     elif attrs.has(kind := type(value)):
         listed = FIELDS.get(kind, Reach()).names
         for field in attrs.fields(kind):
@@ -143,7 +143,9 @@ class SpecGuard:
         if present is not None and present.priority >= spec.priority > 0:
             spec = evolve(spec, priority=0)
         had = set(self._trespasses(evolve(present, priority=0))) if present else set()
-        if why := next((one for one in self._trespasses(spec) if one not in had), ""):
+        if why := next(
+            (trespass for trespass in self._trespasses(spec) if trespass not in had), ""
+        ):
             raise self._denied(why)
 
     def check_fields(self, spec: object, name: str) -> None:
@@ -202,7 +204,11 @@ class SpecGuard:
         if not is_own and not is_open:
             whose = f"stack {owner}, which has not shared it" if owner else "no stack"
             yield f"network {name} belongs to {whose}"
-        binding = [_settings(one) for one in others if not (is_own and one.external)]
+        binding = [
+            _settings(network_use)
+            for network_use in others
+            if not (is_own and network_use.external)
+        ]
         if binding and not use.external and _settings(use) not in binding:
             yield f"network {name} is not as other stacks have it; write `external: true`"
         if others and not is_own and use.endpoint:
@@ -220,8 +226,8 @@ class SpecGuard:
     ) -> Iterator[str]:
         """Yield how the spec could choose the node of `others`, which are in its network."""
         name = use.name
-        uses = (one for own in self._own.values() for one in own.task.networks)
-        was_local = is_own and any(one.name == name and one.why_local for one in uses)
+        uses = (network for own in self._own.values() for network in own.task.networks)
+        was_local = is_own and any(value.name == name and value.why_local for value in uses)
         spans = not was_local if is_own else any(not (x.external or x.why_local) for x in others)
         if spans and not use.why_local:
             return
@@ -254,7 +260,7 @@ class SpecGuard:
     @cached_property
     def _own(self) -> dict[str, ServiceSpec]:
         owners = self._owners
-        return {one.name: one for one in owners.specs if owners.of_spec(one) in self._stacks}
+        return {spec.name: spec for spec in owners.specs if owners.of_spec(spec) in self._stacks}
 
     @cached_property
     def _used(self) -> set[Named]:
@@ -262,7 +268,9 @@ class SpecGuard:
 
     @cached_property
     def _foreign(self) -> list[ServiceSpec]:
-        return [one for one in self._owners.specs if self._owners.of_spec(one) not in self._stacks]
+        return [
+            spec for spec in self._owners.specs if self._owners.of_spec(spec) not in self._stacks
+        ]
 
     @cached_property
     def _foreign_ports(self) -> PortUsers:

@@ -113,7 +113,7 @@ def _wording(wording: str) -> str:
     """Leave out the differences that repeat `Env` in the order in which a client has posted it."""
     if '"Env"' not in wording:
         return wording
-    return json.dumps([one for one in json.loads(wording) if '"Env"' not in json.dumps(one)])
+    return json.dumps([load for load in json.loads(wording) if '"Env"' not in json.dumps(load)])
 
 
 def _restore(row: Restore) -> Restore:
@@ -124,7 +124,7 @@ def _restore(row: Restore) -> Restore:
 
 
 def _git_stack(row: GitStack) -> GitStack:
-    events = tuple(evolve(one, detail=_summary(one.detail)) for one in row.events)
+    events = tuple(evolve(event, detail=_summary(event.detail)) for event in row.events)
     return evolve(row, reason=_summary(row.reason), events=events, replaced={})
 
 

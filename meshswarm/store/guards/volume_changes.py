@@ -73,9 +73,10 @@ def _changed_of(
     for mount in new.mounts:
         if not mount.source or not (mount.driver or mount.driver_options):
             continue  # such a mount takes the volume as it is
-        before = [one for one in old.mounts if one.source == mount.source] if old else []
+        before = [other for other in old.mounts if other.source == mount.source] if old else []
         is_known = any(
-            is_shared(one) if is_shared(mount) else not _differing(one, mount) for one in before
+            is_shared(other) if is_shared(mount) else not _differing(other, mount)
+            for other in before
         )
         if not is_known and _users_of(view, mount.source, owner):
             yield owner, mount
@@ -95,11 +96,13 @@ def _used(view: View, owner: str, mount: Mount) -> Iterator[Mount]:
     The store does not keep a volume's options. The present spec is no evidence of them: the node
     may have refused it, and the user must be able to correct it.
     """
-    services = (one for one in view.services.values() if owner_of(view, one) == owner)
+    services = (service for service in view.services.values() if owner_of(view, service) == owner)
     for task in (task for service in services for task in view.tasks_of(service.id)):
         if task.status.state is TaskState.RUNNING or task.status.started_at_ms is not None:
             mounts = view.spec_of(task).task.mounts
-            yield from (one for one in mounts if one.source == mount.source and not one.external)
+            yield from (
+                other for other in mounts if other.source == mount.source and not other.external
+            )
 
 
 def _differing(old: Mount, new: Mount) -> list[str]:

@@ -133,12 +133,13 @@ def report_symptoms(transaction: Transaction, command: ReportSymptoms) -> Effect
     """Record a node's observations: one condition of each kind, and only nodes that exist."""
     node, said, known = _announcer(transaction, command), command.symptoms, transaction.view.nodes
     conditions = {
-        one.kind: NodeCondition(one.kind, one.message[:MAX_MESSAGE]) for one in said.conditions
+        condition.kind: NodeCondition(condition.kind, condition.message[:MAX_MESSAGE])
+        for condition in said.conditions
     }
     symptoms = Symptoms(
         conditions=tuple(conditions.values()),
-        unreached=tuple(sorted({one for one in said.unreached if one in known})),
-        lossy=tuple(sorted({one for one in said.lossy if one in known})),
+        unreached=tuple(sorted({node_id for node_id in said.unreached if node_id in known})),
+        lossy=tuple(sorted({node_id for node_id in said.lossy if node_id in known})),
     )
     transaction.put_node(evolve(node, symptoms=symptoms))
     return ()

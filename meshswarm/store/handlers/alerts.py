@@ -65,9 +65,13 @@ def put_receiver(transaction: Transaction, command: PutReceiver) -> Effects:
     if present is not None:
         _retry_now(transaction, name)
         return ((name, "updated"),)
-    firing = sorted((one for one in view.alerts.values() if not one.cause), key=lambda a: a.order)
+    firing = sorted(
+        (alert for alert in view.alerts.values() if not alert.cause), key=lambda a: a.order
+    )
     if firing and row.gets_alerts:
-        _queue(transaction, name, [AlertChange(alert=one, at_ms=view.clock_ms) for one in firing])
+        _queue(
+            transaction, name, [AlertChange(alert=alert, at_ms=view.clock_ms) for alert in firing]
+        )
     return ((name, "created"),)
 
 
@@ -173,7 +177,7 @@ def _queue(
         quiet = evolve(receiver, quiet_until_ms=row.not_before_ms + pause_ms)
         transaction.put_row(Table.ALERT_RECEIVERS, name, quiet)
     listed = (*row.changes, *changes)
-    more_over = sum(one.is_over for one in listed[MAX_CHANGES:])
+    more_over = sum(change.is_over for change in listed[MAX_CHANGES:])
     row = evolve(
         row,
         id=digest_id("notification", name, row.number, view.index, view.clock_ms),

@@ -138,7 +138,7 @@ def record_part(transaction: Transaction, command: commands.RecordPart) -> Effec
     """Add the part, in place of that of an earlier attempt."""
     row = _open_backup(transaction.view, command.backup)
     part = evolve(command.part, failure=command.part.failure[:MAX_MESSAGE])
-    others = [one for one in row.parts if one.key != part.key]
+    others = [other for other in row.parts if other.key != part.key]
     if len(others) >= MAX_PARTS and part.kind is PartKind.DATA:
         raise Invalid(f"a backup has at most {MAX_PARTS} volumes and paths")
     transaction.put_row(Table.BACKUPS, row.id, evolve(row, parts=(*others, part)))
@@ -212,11 +212,13 @@ def _check_new(view: View, row: Restore, others: list[Restore]) -> None:
     if row.origin is None and row.backup not in view.backups and not row.is_blank:
         raise NotFound(f"there is no backup {row.backup:.100}", hint="meshswarm backup ls")
     tried = [slot.rpartition(".")[0] for slot in row.trials]
-    if row.rehearsal and not (row.is_joint and tried == [one.name for one in row.rehearsal.specs]):
+    if row.rehearsal and not (
+        row.is_joint and tried == [spec.name for spec in row.rehearsal.specs]
+    ):
         raise Invalid("a rehearsal tries one slot of each of its services, all together")
-    if row.origin or row.paths or row.opening or any(one.recovery for one in row.parts):
+    if row.origin or row.paths or row.opening or any(part.recovery for part in row.parts):
         _check_copy(view, row)
-    for other in (one for one in others if one.work == row.work and not row.opening):
+    for other in (restore for restore in others if restore.work == row.work and not row.opening):
         is_same = {*row.slots} & {*other.slots} or (
             row.node_id == other.node_id and {*row.names} & {*other.names}
         )
@@ -294,8 +296,8 @@ def close(transaction: Transaction, command: commands.CloseRestore) -> Effects:
     row = _open_restore(transaction.view, command.id)
     has_lapsed = row.opening is not None and row.opening.until_ms < transaction.view.clock_ms
     failure = "" if row.is_opened and not (row.rehearsal and has_lapsed) else CANCELLED
-    for one in row.rehearsal.results if row.rehearsal else ():
-        failure = failure or one.failure[:MAX_MESSAGE]
+    for result in row.rehearsal.results if row.rehearsal else ():
+        failure = failure or result.failure[:MAX_MESSAGE]
     return _put(transaction, evolve(row, phase=RestorePhase.CLEANING, failure=failure))
 
 
@@ -328,7 +330,7 @@ def _swap(transaction: Transaction, row: Restore) -> None:
     view = transaction.view
     check_target(view, row)
     if row.replaces is not None:
-        names = {name for one in view.volume_sets.values() for name in _of(one.volumes, row)}
+        names = {name for group in view.volume_sets.values() for name in _of(group.volumes, row)}
         for ended in without_volumes(view, row.replaces, names, deletes=False, force=True):
             put_group(transaction, ended)
     transfer = VolumeTransfer(

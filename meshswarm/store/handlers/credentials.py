@@ -87,8 +87,8 @@ def end_credentials(transaction: Transaction, command: EndCredentials) -> Effect
     view = transaction.view
     client = _client(view, command.member_id)
     own = [row for row in view.credentials.values() if row.member_id == client.id]
-    known = {one for row in own for one in (row.id, row.link_id) if one}
-    if unknown := [one for one in command.ids if one not in known]:
+    known = {key for row in own for key in (row.id, row.link_id) if key}
+    if unknown := [credential_id for credential_id in command.ids if credential_id not in known]:
         raise NotFound(
             f"{client.name} has no credential {unknown[0]:.40}", hint="meshswarm client credentials"
         )

@@ -110,7 +110,9 @@ def remove_secret(transaction: Transaction, command: RemoveSecret) -> Effects:
 def release_file(transaction: Transaction, command: ReleaseFile) -> Effects:
     """Delete a config or secret that only the tasks of removed services may still use."""
     view, kind, name = transaction.view, command.kind, command.name
-    present = {view.services[one].spec.name for one in services_using(view, kind, name)}
+    present = {
+        view.services[service_id].spec.name for service_id in services_using(view, kind, name)
+    }
     used_by = users_of(view, kind, name)
     if used_by & present:
         raise _in_use(kind, name, used_by & present)

@@ -79,7 +79,9 @@ def put_image(transaction: Transaction, command: PutImage) -> Effects:
         message = f"the cluster has {MAX_IMAGES} images, its limit"
         raise Invalid(message, hint="meshswarm image ls, then meshswarm image rm IMAGE")
     row = view.images.get(digest) or Image(digest=digest, manifest=manifest)
-    nodes = tuple(one for one in dict.fromkeys((*command.nodes, *row.nodes)) if one in view.nodes)
+    nodes = tuple(
+        node_id for node_id in dict.fromkeys((*command.nodes, *row.nodes)) if node_id in view.nodes
+    )
     for old in outdated:
         if old != digest:
             transaction.drop_row(Table.IMAGES, old)
@@ -91,15 +93,17 @@ def put_image(transaction: Transaction, command: PutImage) -> Effects:
 def _outdated(view: View) -> list[str]:
     """Return the unused images that have no name, or many newer ones in their repository."""
     pinned, newer, outdated = pinned_digests(view), Counter[tuple[str, str]](), []
-    for image in sorted(view.images.values(), key=lambda one: (-one.pushed_at_ms, one.digest)):
+    for image in sorted(
+        view.images.values(), key=lambda image: (-image.pushed_at_ms, image.digest)
+    ):
         if image.digest in pinned:
             continue
-        current = [one for one in image.names if one.is_current]
+        current = [name for name in image.names if name.is_current]
         # Images that lost their name count apart, so that they never push out a named one.
-        series = {(repository_of(one.name), one.stack) for one in current}
-        series = series or {(one.name, one.stack) for one in image.names}
+        series = {(repository_of(name.name), name.stack) for name in current}
+        series = series or {(name.name, name.stack) for name in image.names}
         newer.update(series)
-        is_surplus = bool(series) and all(newer[one] > KEPT_UNUSED for one in series)
+        is_surplus = bool(series) and all(newer[sample] > KEPT_UNUSED for sample in series)
         if is_surplus or (not current and view.clock_ms - image.pushed_at_ms > GRACE_MS):
             outdated.append(image.digest)
     return outdated
@@ -107,11 +111,13 @@ def _outdated(view: View) -> list[str]:
 
 def _of_removed(view: View) -> list[str]:
     """Return the builds in repositories that no spec uses, newest first. `up` can repeat them."""
-    needed = (one for image in irreplaceable(view) for one in image.names)
-    used = {(repository_of(one.name), one.stack) for one in needed}
+    needed = (name for image in irreplaceable(view) for name in image.names)
+    used = {(repository_of(name.name), name.stack) for name in needed}
     return [
         image.digest
-        for image in sorted(view.images.values(), key=lambda one: (-one.pushed_at_ms, one.digest))
+        for image in sorted(
+            view.images.values(), key=lambda image: (-image.pushed_at_ms, image.digest)
+        )
         if image.names and view.clock_ms - image.pushed_at_ms > GRACE_MS
         if all(x.sources and (repository_of(x.name), x.stack) not in used for x in image.names)
     ]
@@ -124,9 +130,9 @@ def name_image(transaction: Transaction, command: NameImage) -> Effects:
     row = view.images.get(command.digest)
     if row is None or row.manifest.files is not None:
         raise NotFound(f"there is no image {short(command.digest)}", hint="push it again")
-    names = [one for one in row.names if (one.name, one.stack) != (name, stack)]
+    names = [image for image in row.names if (image.name, image.stack) != (name, stack)]
     if len(names) >= MAX_NAMES:
-        oldest = next((one for one in names if stack in ("", one.stack)), None)
+        oldest = next((image for image in names if stack in ("", image.stack)), None)
         if oldest is None:
             raise Invalid(f"image {short(row.digest)} has {MAX_NAMES} names, its limit")
         names.remove(oldest)
@@ -153,9 +159,11 @@ def with_names(roll_back: Handler) -> Handler:
     def handler(transaction: Transaction, command: Any) -> Effects:
         if not (command.with_names and transaction.view.images):
             return roll_back(transaction, command)
-        left = {one.name: one.task.image_digest for one in present_specs(transaction.view)}
+        left = {
+            service.name: service.task.image_digest for service in present_specs(transaction.view)
+        }
         effects = roll_back(transaction, command)
-        for spec in sorted(present_specs(transaction.view), key=lambda one: one.name):
+        for spec in sorted(present_specs(transaction.view), key=lambda service: service.name):
             if left.get(spec.name) != spec.task.image_digest:
                 _take_name_back(transaction, spec, left.get(spec.name))
         return effects
@@ -169,13 +177,15 @@ def _take_name_back(transaction: Transaction, spec: ServiceSpec, rejected: str |
     if not stack or "@" in name or row is None or row.digest != rejected:
         return  # a name stays if it means a newer build by now
     if (back := transaction.view.images.get(spec.task.image_digest)) is not None:
-        had = next((one for one in reversed(back.names) if one.name == name), ImageName(name=name))
+        had = next(
+            (image for image in reversed(back.names) if image.name == name), ImageName(name=name)
+        )
         command = NameImage(digest=back.digest, name=name, stack=stack, sources=had.sources)
         name_image(transaction, evolve(command, source_id=had.source_id))
     while back is None and (row := image_named(transaction.view, name, stack)):
         names = tuple(
-            evolve(one, rejected_by=(*one.rejected_by, stack)) if one.name == name else one
-            for one in _without(row, name, stack).names
+            evolve(image, rejected_by=(*image.rejected_by, stack)) if image.name == name else image
+            for image in _without(row, name, stack).names
         )
         transaction.put_row(Table.IMAGES, row.digest, evolve(row, names=names))
 
@@ -187,12 +197,12 @@ def remove_image(transaction: Transaction, command: RemoveImage) -> Effects:
     if row and row.manifest.files and stack in ("", row.manifest.files.stack):
         return _discard(transaction, row, force=command.force)
     if not stack and (row := view.images.get(name)) is not None:
-        row = evolve(row, names=tuple(evolve(one, is_current=False) for one in row.names))
+        row = evolve(row, names=tuple(evolve(image, is_current=False) for image in row.names))
     elif (row := _holder(view, name, stack)) is not None:
         row = _without(row, name, stack)
     else:
         raise NotFound(f"the cluster has no image {name!r:.100}", hint="meshswarm image ls")
-    is_named = any(one.is_current for one in row.names)
+    is_named = any(image.is_current for image in row.names)
     users = [] if is_named else users_of(view, row.digest)
     if users and not command.force:
         raise Conflict(
@@ -211,11 +221,11 @@ def _discard(transaction: Transaction, row: Image, *, force: bool) -> Effects:
     """Give up the copy of a project's path. While a spec names it, the row stays and says so."""
     view = transaction.view
     mounts = mounts_of(view, row.digest)
-    if any(one.kind is MountKind.PROJECT for one in mounts):
+    if any(mount.kind is MountKind.PROJECT for mount in mounts):
         users = ", ".join(users_of(view, row.digest)) or "a rollback"
         raise Conflict(f"{row.title} is mounted by {users}", hint="it goes with its last user")
     filled = {name for held in view.held_volumes.values() for name in places_of(held)}
-    if not force and any(one.source not in filled for one in mounts):
+    if not force and any(mount.source not in filled for mount in mounts):
         raise Conflict(
             f"no task has started on the volume of {row.title} yet",
             hint="wait until the service runs; with `--force` it starts without these files",
@@ -229,14 +239,16 @@ def _discard(transaction: Transaction, row: Image, *, force: bool) -> Effects:
 
 def _holder(view: View, name: str, stack: str) -> Image | None:
     for image in view.images.values():
-        if any(one.is_current and (one.name, one.stack) == (name, stack) for one in image.names):
+        if any(
+            other.is_current and (other.name, other.stack) == (name, stack) for other in image.names
+        ):
             return image
     return None
 
 
 def _without(image: Image, name: str, stack: str) -> Image:
     names = (
-        evolve(one, is_current=False) if (one.name, one.stack) == (name, stack) else one
-        for one in image.names
+        evolve(other, is_current=False) if (other.name, other.stack) == (name, stack) else other
+        for other in image.names
     )
     return evolve(image, names=tuple(names))

@@ -117,8 +117,8 @@ def retire_pool_key(transaction: Transaction, node_id: NodeId) -> None:
     """
     if (member := transaction.view.members.get(node_id)) is not None:
         transaction.put_row(Table.MEMBERS, member.id, evolve(member, public_key=b""))
-    retired = (one for one in transaction.view.members.values() if not one.public_key)
-    for old in sorted(retired, key=lambda one: (one.version, one.id))[:-KEPT_POOL_KEYS]:
+    retired = (member for member in transaction.view.members.values() if not member.public_key)
+    for old in sorted(retired, key=lambda member: (member.version, member.id))[:-KEPT_POOL_KEYS]:
         transaction.drop_row(Table.MEMBERS, old.id)
 
 
@@ -171,7 +171,9 @@ def set_member_role(transaction: Transaction, command: SetMemberRole) -> Effects
         raise Conflict(f"{member.name} is a witness, and could do nothing as a worker", hint=hint)
     else:
         _refuse_without_quorum(view, member)
-        rest = [view.is_witness(one.id) for one in managers(view) if one.id != member.id]
+        rest = [
+            view.is_witness(manager.id) for manager in managers(view) if manager.id != member.id
+        ]
         if any(rest) and rest.count(False) < 2:
             hint = "first promote another server, or remove the witness"
             raise Conflict("a witness needs two servers that are managers", hint=hint)
@@ -299,7 +301,7 @@ def is_one_of_the_lost(view: View, member_id: NodeId) -> bool:
     if member_id not in staying or node is None or node.state is not NodeState.DOWN:
         return False
     rest = staying - {member_id}
-    return 0 < sum(_answers(view.nodes.get(one)) for one in rest) <= len(rest) // 2
+    return 0 < sum(_answers(view.nodes.get(node_id)) for node_id in rest) <= len(rest) // 2
 
 
 def _present(view: View, member_id: NodeId) -> Member:
@@ -324,7 +326,7 @@ def _add(transaction: Transaction, new: NewMember) -> Member:
         raise Conflict(f"this key belongs to {known.name} already")
     if len(view.members) >= MAX_MEMBERS:
         raise Conflict(f"the cluster remembers {MAX_MEMBERS} members, the most that it can")
-    for other in sorted(view.members.values(), key=lambda one: one.name):
+    for other in sorted(view.members.values(), key=lambda member: member.name):
         if other.is_removed:
             continue
         if other.name == new.name:
@@ -358,7 +360,7 @@ def _refuse_without_quorum(view: View, leaving: Member) -> None:
         raise Conflict(
             f"{leaving.name} is the only manager", hint="meshswarm node promote NODE, for another"
         )
-    if _answers(view.nodes.get(leaving.id)) and all(view.is_witness(one.id) for one in rest):
+    if _answers(view.nodes.get(leaving.id)) and all(view.is_witness(member.id) for member in rest):
         raise Conflict(
             f"without {leaving.name}, only a witness would be left to lead",
             hint="meshswarm node promote NODE, for another server",

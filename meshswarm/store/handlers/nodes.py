@@ -145,7 +145,7 @@ def _results_on(view: View, node: Node) -> Iterator[Task]:
 
 def _prepares_data(view: View, service: Service) -> bool:
     """Return whether a service may fill a volume for others. That work can be gone with a node."""
-    kinds = {one.kind for one in service.spec.task.mounts if not one.read_only}
+    kinds = {mount.kind for mount in service.spec.task.mounts if not mount.read_only}
     is_for_others = not service.spec.mode.is_job or service.spec.name in view.dependents
     return is_for_others and not kinds.isdisjoint((MountKind.VOLUME, MountKind.BIND))
 

@@ -47,7 +47,7 @@ def put_pool(transaction: Transaction, command: PutPool) -> Effects:
     if present is None and len(view.node_pools) >= MAX_POOLS:
         raise Invalid(f"the cluster has {MAX_POOLS} pools, its limit")
     pool = present or NodePool(name=name, spec=spec)
-    nodes = tuple(evolve(one, not_before_ms=0) for one in pool.state.nodes)
+    nodes = tuple(evolve(node, not_before_ms=0) for node in pool.state.nodes)
     pool = evolve(pool, spec=spec, state=evolve(pool.state, nodes=nodes, not_before_ms=0))
     if pool == present:
         return ((name, "unchanged"),)
@@ -95,10 +95,10 @@ def remove_pool(transaction: Transaction, command: RemovePool) -> Effects:
             hint=f"`meshswarm node autoscale {pool.name} --min 0 --max 0` removes them; "
             "--keep-nodes leaves them and their hosts to you",
         )
-    for one in pool.state.nodes:
-        _revoke(transaction, one.token_ids)
-        if one.phase is PoolPhase.DRAINING:
-            _switch(transaction, one, Availability.DRAIN, Availability.ACTIVE)
+    for node in pool.state.nodes:
+        _revoke(transaction, node.token_ids)
+        if node.phase is PoolPhase.DRAINING:
+            _switch(transaction, node, Availability.DRAIN, Availability.ACTIVE)
     transaction.drop_row(Table.NODE_POOLS, pool.name)
     return ((pool.name, "removed"),)
 
@@ -110,59 +110,66 @@ def step_pool(transaction: Transaction, command: StepPool) -> Effects:
         raise Conflict(f"the pool {pool.name} has changed meanwhile")
     if len(command.state.nodes) > MAX_POOL_NODES:
         raise Invalid(f"a pool has {MAX_POOL_NODES} nodes at most")
-    before = {one.name: one for one in pool.state.nodes}
-    for one in command.state.nodes:
-        old = before.get(one.name)
-        if old is not None and old.phase is not one.phase:
-            _enter(transaction, pool, old, one.phase, command.keeps_results)
-            if command.limits_keys and one.phase is PoolPhase.REMOVING and old.node_id:
+    before = {member.name: member for member in pool.state.nodes}
+    for node in command.state.nodes:
+        old = before.get(node.name)
+        if old is not None and old.phase is not node.phase:
+            _enter(transaction, pool, old, node.phase, command.keeps_results)
+            if command.limits_keys and node.phase is PoolPhase.REMOVING and old.node_id:
                 retire_pool_key(transaction, old.node_id)
     nodes = tuple(
-        one if one.phase.is_coming else evolve(one, token_ids=()) for one in command.state.nodes
+        member if member.phase.is_coming else evolve(member, token_ids=())
+        for member in command.state.nodes
     )
     _put(transaction, evolve(pool, state=evolve(command.state, nodes=nodes)), *command.events)
     return ()
 
 
 def _enter(
-    transaction: Transaction, pool: NodePool, one: PoolNode, phase: PoolPhase, keeps_results: bool
+    transaction: Transaction,
+    pool: NodePool,
+    member: PoolNode,
+    phase: PoolPhase,
+    keeps_results: bool,
 ) -> None:
-    node = transaction.view.nodes.get(one.node_id) if one.node_id else None
+    node = transaction.view.nodes.get(member.node_id) if member.node_id else None
     if not phase.is_coming:
-        _revoke(transaction, one.token_ids)
-    if one.node_id is None:
+        _revoke(transaction, member.token_ids)
+    if member.node_id is None:
         return
     is_going = phase in (PoolPhase.DRAINING, PoolPhase.REMOVING)
-    if is_going and (why := why_kept(transaction.view, one.node_id)):
-        raise Conflict(f"{one.name} has to stay: {why}")
+    if is_going and (why := why_kept(transaction.view, member.node_id)):
+        raise Conflict(f"{member.name} has to stay: {why}")
     if phase is PoolPhase.REMOVING:
-        _refuse_working(transaction, one, one.node_id)
-        expel_worker(transaction, one.node_id, keeps_results)
+        _refuse_working(transaction, member, member.node_id)
+        expel_worker(transaction, member.node_id, keeps_results)
     elif phase is PoolPhase.DRAINING:
-        _switch(transaction, one, Availability.ACTIVE, Availability.DRAIN)
-    elif one.phase is PoolPhase.DRAINING:
-        _switch(transaction, one, Availability.DRAIN, Availability.ACTIVE)
+        _switch(transaction, member, Availability.ACTIVE, Availability.DRAIN)
+    elif member.phase is PoolPhase.DRAINING:
+        _switch(transaction, member, Availability.DRAIN, Availability.ACTIVE)
     elif phase is PoolPhase.RUNNING and node is not None:
         transaction.put_node(evolve(node, labels={**node.labels, **pool.spec.offer.labels}))
 
 
-def _refuse_working(transaction: Transaction, one: PoolNode, node_id: NodeId) -> None:
+def _refuse_working(transaction: Transaction, member: PoolNode, node_id: NodeId) -> None:
     """Raise `Conflict` if the node works, or may run a task that must never run twice."""
     view, node = transaction.view, transaction.view.nodes.get(node_id)
     if node is None:
         return
     if node.state is NodeState.READY and node.availability is not Availability.DRAIN:
-        raise Conflict(f"{one.name} is ready, and not drained")
+        raise Conflict(f"{member.name} is ready, and not drained")
     for task in view.tasks_on(node_id):
         is_left = node.state is NodeState.DOWN and view.spec_of(task).task.stop_after_s is None
         if not task.status.state.is_terminal and not is_left:
-            raise Conflict(f"{one.name} still has {task.name}")
+            raise Conflict(f"{member.name} still has {task.name}")
 
 
-def _switch(transaction: Transaction, one: PoolNode, old: Availability, new: Availability) -> None:
+def _switch(
+    transaction: Transaction, member: PoolNode, old: Availability, new: Availability
+) -> None:
     """Change the node's availability, unless a user has chosen another one or removes the node."""
     view = transaction.view
-    node = view.nodes.get(one.node_id) if one.node_id else None
+    node = view.nodes.get(member.node_id) if member.node_id else None
     if node is None or node.availability is not old:
         return
     if not (node.id in view.members and view.members[node.id].leaves):
@@ -172,7 +179,7 @@ def _switch(transaction: Transaction, one: PoolNode, old: Availability, new: Ava
 def put_pool_token(transaction: Transaction, command: PutPoolToken) -> Effects:
     """Create a token for one use. Earlier tokens stay valid: a host may be booting with one."""
     pool = _pool(transaction, command.name)
-    one = next((one for one in pool.state.nodes if one.name == command.node), None)
+    one = next((node for node in pool.state.nodes if node.name == command.node), None)
     if one is None or one.phase is not PoolPhase.ADDING:
         raise Conflict(f"the pool {pool.name} does not add {command.node!r:.80}")
     token = PutJoinToken(
@@ -198,7 +205,7 @@ def _revoke(transaction: Transaction, token_ids: tuple[str, ...]) -> None:
 
 def _put(transaction: Transaction, pool: NodePool, *events: PoolEvent) -> None:
     now_ms = transaction.view.clock_ms
-    new = (evolve(one, at_ms=now_ms, message=one.message[:MAX_TEXT]) for one in events)
+    new = (evolve(event, at_ms=now_ms, message=event.message[:MAX_TEXT]) for event in events)
     pool = evolve(pool, events=(*pool.events, *new)[-MAX_POOL_EVENTS:])
     transaction.put_row(Table.NODE_POOLS, pool.name, pool)
 

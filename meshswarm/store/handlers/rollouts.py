@@ -163,7 +163,10 @@ def restart_dependents(transaction: Transaction, before: Map[ServiceId, Service]
         name = renewed.pop(0).spec.name
         for service_id in sorted(transaction.view.dependents.get(name, ())):
             service = transaction.view.services[service_id]
-            wants = any(one.service == name and one.restarts for one in service.spec.depends_on)
+            wants = any(
+                dependency.service == name and dependency.restarts
+                for dependency in service.spec.depends_on
+            )
             if wants and service_id in before and service_id not in done:
                 _restart(transaction, service)
                 done.add(service_id)

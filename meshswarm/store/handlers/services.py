@@ -170,9 +170,9 @@ def set_grace(transaction: Transaction, command: SetGrace) -> Effects:
     view, service = transaction.view, service_with(transaction, command.service_id)
     if not 0 <= command.grace_s <= MAX_DRAIN_S:
         raise Invalid(f"a task stops within 0 to {MAX_DRAIN_S} s, not {command.grace_s:g} s")
-    tasks = (one for one in view.tasks_of(service.id) if not one.status.state.is_terminal)
-    tasks = (evolve(one, grace_s=command.grace_s, version=Version(view.index)) for one in tasks)
-    transaction.put_tasks([evolve(one, grace_until_ms=view.clock_ms + GRACE_MS) for one in tasks])
+    tasks = (task for task in view.tasks_of(service.id) if not task.status.state.is_terminal)
+    tasks = (evolve(task, grace_s=command.grace_s, version=Version(view.index)) for task in tasks)
+    transaction.put_tasks([evolve(task, grace_until_ms=view.clock_ms + GRACE_MS) for task in tasks])
     return ()
 
 

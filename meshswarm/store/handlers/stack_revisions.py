@@ -111,7 +111,7 @@ def _is_first_mend(row: GitStack) -> bool:
 
     The second one is recorded like a commit, so that its failure ends the attempts.
     """
-    return bool(row.mending) and all(one.by != CLUSTER for one in row.drift.values())
+    return bool(row.mending) and all(drift.by != CLUSTER for drift in row.drift.values())
 
 
 def _record_present(transaction: Transaction, row: GitStack) -> None:
@@ -121,8 +121,10 @@ def _record_present(transaction: Transaction, row: GitStack) -> None:
     """
     view = transaction.view
     stack, latest = view.stacks.get(row.name), latest_revision(view, row.name)
-    present = [one for one in view.services_of(row.name) if not services.is_of_job(view, one)]
-    moving = filter(None, (view.rollouts.get(one.id) for one in present))
+    present = [
+        service for service in view.services_of(row.name) if not services.is_of_job(view, service)
+    ]
+    moving = filter(None, (view.rollouts.get(service.id) for service in present))
     is_good = latest is None or latest.outcome is RevisionOutcome.SUCCEEDED or row.held_by
     if not stack or not is_good or any(r.is_under_way and not r.phase.goes_back for r in moving):
         return
@@ -130,7 +132,7 @@ def _record_present(transaction: Transaction, row: GitStack) -> None:
     note = evolve(latest.note, rollback_on_failure=False) if latest else RevisionNote()
     made = _revision(transaction, spec, evolve(note, message="with the changes by hand"))
     contents = {(file.kind, file.name, file.version): file for file in made.files}
-    for file in (one for one in made.files if one.is_own):
+    for file in (file for file in made.files if file.is_own):
         digest = row.replaced.get(pin_key(file.kind, file.name))
         if (old := kept_file(view, file.kind, file.name, digest)) is not None:
             del contents[file.kind, file.name, file.version]
@@ -187,7 +189,7 @@ def roll_back_stack(transaction: Transaction, command: RollBackStack) -> Effects
             RestoreSnapshot(id=group_id, name=name, empties_newer=command.empties_newer),
         )
         effects += tuple(
-            (one, "data restored") for one in find_volume_group(transaction.view, group_id).names
+            (name, "data restored") for name in find_volume_group(transaction.view, group_id).names
         )
     if _is_news(transaction.view, revision, effects):
         _record(transaction, revision)
@@ -379,9 +381,9 @@ def _revision(transaction: Transaction, asked: StackSpec, note: RevisionNote) ->
         raise Invalid(f"the message has {len(note.message)} characters; at most {MAX_MESSAGE}")
     if len(note.commit) > MAX_COMMIT:
         raise Invalid(f"the name of a commit has at most {MAX_COMMIT} characters")
-    stored = tuple(view.services[view.service_ids[one.name]].spec for one in asked.services)
+    stored = tuple(view.services[view.service_ids[service.name]].spec for service in asked.services)
     spec = evolve(asked, services=stored)
-    unsized = sorted({one.name for one in stored}.intersection(note.without_replicas))
+    unsized = sorted({service.name for service in stored}.intersection(note.without_replicas))
     rows = revisions_of(view, spec.name)  # after `down`, they are older than the stack's row
     good = last_succeeded(rows)
     revision = StackRevision(
@@ -391,7 +393,7 @@ def _revision(transaction: Transaction, asked: StackSpec, note: RevisionNote) ->
         note=evolve(note, without_replicas=tuple(unsized)),
         by=transaction.by,
         created_at_ms=view.clock_ms,
-        proven=tuple(one.name for one in good.spec.services) if good else (),
+        proven=tuple(service.name for service in good.spec.services) if good else (),
     )
     return evolve(revision, size_bytes=len(codec.encode(revision)))
 
@@ -415,13 +417,13 @@ def _files_of(view: View, spec: StackSpec) -> tuple[RevisionFile, ...]:
 
 def present_stack(view: View, name: str) -> StackSpec:
     """Return the stack as it is now, with all changes by hand."""
-    rows = (one for one in view.services_of(name) if not services.is_of_job(view, one))
+    rows = (service for service in view.services_of(name) if not services.is_of_job(view, service))
     return StackSpec(
         name=name,
-        services=tuple(one.spec for one in rows),
-        jobs=tuple(one.spec for one in jobs_of(view, name)),
-        configs=tuple(one for one in view.stacks[name].configs if one in view.configs),
-        secrets=tuple(one for one in view.stacks[name].secrets if one in view.secrets),
+        services=tuple(service.spec for service in rows),
+        jobs=tuple(job.spec for job in jobs_of(view, name)),
+        configs=tuple(config for config in view.stacks[name].configs if config in view.configs),
+        secrets=tuple(secret for secret in view.stacks[name].secrets if secret in view.secrets),
     )
 
 

@@ -61,7 +61,7 @@ def bind_paths(transaction: Transaction, command: BindPaths) -> Effects:
     if node_id not in view.nodes:
         raise NotFound(f"there is no node {node_id}", hint="meshswarm node ls")
     names = (*paths, *command.volumes)
-    are_valid = all(map(is_path, paths)) and all(len(one) <= MAX_PATH for one in names)
+    are_valid = all(map(is_path, paths)) and all(len(name) <= MAX_PATH for name in names)
     if command.slot < 1 or not are_valid or not 0 < len(names) + command.has_unnamed <= MAX_PATHS:
         raise Invalid(f"a slot from 1 up is bound by 1 to {MAX_PATHS:,} absolute paths")
     held = HeldVolumes(service=command.service, slot=str(command.slot), node_id=None)

@@ -137,7 +137,7 @@ def data_name(mount: Mount, slot: str) -> str:
 def dump_of(view: View, volume: str) -> BackupSpec | None:
     """Return the commands that write and import a dump in this volume; None without any."""
     specs = (job.spec.service.backup for _, job in sorted(view.jobs.items()))
-    return next((one for one in specs if one and one.volume == volume and one.service), None)
+    return next((spec for spec in specs if spec and spec.volume == volume and spec.service), None)
 
 
 def data_in(view: View) -> list[Data]:
@@ -147,14 +147,14 @@ def data_in(view: View) -> list[Data]:
     for key, held in sorted(view.held_volumes.items()):
         for place in places_of(held).items() if held.service not in trials else ():
             users.setdefault(place, []).extend([key] if held.slot != RESTORED else [])
-    for spec in (one.spec for one in view.services.values()):
+    for spec in (service.spec for service in view.services.values()):
         if not spec.mode.is_job and TRIAL not in spec.labels:
-            for mount in (one for one in spec.task.mounts if is_shared_data(spec, one)):
+            for mount in (mount for mount in spec.task.mounts if is_shared_data(spec, mount)):
                 count = spec.replicas if "{{" in (mount.source or "") else 1
                 for slot in (f"{spec.name}.{number + 1}" for number in range(count)):
                     users.setdefault((data_name(mount, slot), None), []).append(slot)
     found = (_data(view, name, node_id, sorted(slots)) for (name, node_id), slots in users.items())
-    return sorted((one for one in found if "{{" not in one.name), key=lambda d: (d.name, d.node))
+    return sorted((data for data in found if "{{" not in data.name), key=lambda d: (d.name, d.node))
 
 
 def _data(view: View, name: str, node_id: NodeId | None, slots: list[str]) -> Data:
@@ -162,9 +162,9 @@ def _data(view: View, name: str, node_id: NodeId | None, slots: list[str]) -> Da
     for slot in slots:
         service, _, number = slot.rpartition(".")
         spec = spec_named(view, service)
-        if spec is not None and any(data_name(one, slot) == name for one in spec.task.mounts):
+        if spec is not None and any(data_name(mount, slot) == name for mount in spec.task.mounts):
             services.add(service)
-            excluded |= {name_for(one, service, number) for one in excluded_by(spec)}
+            excluded |= {name_for(pattern, service, number) for pattern in excluded_by(spec)}
     node = name_of(view, node_id) if node_id else ""
     return Data(
         name=partly_filled(name, {".Node.ID": node_id or "", ".Node.Hostname": node}),
@@ -172,7 +172,7 @@ def _data(view: View, name: str, node_id: NodeId | None, slots: list[str]) -> Da
         node=node,
         slots=tuple(slots),
         services=tuple(sorted(services)),
-        is_excluded=any(is_within(name, one) for one in excluded),
+        is_excluded=any(is_within(name, path) for path in excluded),
         skipped=below(name, excluded),
     )
 
@@ -204,12 +204,12 @@ def time_of_copy(view: View, row: Restore) -> int:
 
 def part_for(backup: Backup, data: Data) -> Part | None:
     """Return the snapshot that the backup has of this data, wherever the data lay at that time."""
-    named = [one for one in backup.parts if one.kind is PartKind.DATA and one.name == data.name]
-    own = [one for one in named if {*one.slots} & {*data.slots}]
-    own = own or [one for one in named if one.node == data.node]
+    named = [part for part in backup.parts if part.kind is PartKind.DATA and part.name == data.name]
+    own = [part for part in named if {*part.slots} & {*data.slots}]
+    own = own or [part for part in named if part.node == data.node]
     if not own and len(named) == 1 and not _owners(named[0].slots) & _owners(data.slots):
         own = named  # the service was renamed; another replica would have other data
-    return next((one for one in own if one.snapshot), None)
+    return next((part for part in own if part.snapshot), None)
 
 
 def _owners(slots: Iterable[str]) -> set[str]:
@@ -219,20 +219,24 @@ def _owners(slots: Iterable[str]) -> set[str]:
 def newest_with(view: View, data: Iterable[Data], until_ms: int | None = None) -> Backup | None:
     """Return the newest backup that has all of this data, as far as any backup has it."""
     rows = [row for row in newest_first(view) if until_ms is None or row.started_at_ms <= until_ms]
-    saved = [one for one in data if any(part_for(row, one) for row in rows)]
-    return next((row for row in rows if saved and all(part_for(row, one) for one in saved)), None)
+    saved = [other for other in data if any(part_for(row, other) for row in rows)]
+    return next(
+        (row for row in rows if saved and all(part_for(row, other) for other in saved)), None
+    )
 
 
 def backup_of(view: View, service: str) -> Backup | None:
     """Return the backup from which `backup restore SERVICE` would take the service's data."""
-    own = (one for one in data_in(view) if service in one.services and one.node_id)
-    return newest_with(view, (one for one in own if not one.is_excluded)) if view.backups else None
+    own = (data for data in data_in(view) if service in data.services and data.node_id)
+    return (
+        newest_with(view, (data for data in own if not data.is_excluded)) if view.backups else None
+    )
 
 
 def unsaved(view: View) -> list[Data]:
     """Return the data in use that is neither excluded nor in any backup of the repository."""
-    wanted = (one for one in data_in(view) if one.services and not one.is_excluded)
-    return [one for one in wanted if newest_with(view, [one]) is None]
+    wanted = (data for data in data_in(view) if data.services and not data.is_excluded)
+    return [data for data in wanted if newest_with(view, [data]) is None]
 
 
 def check_target(view: View, row: Restore) -> None:
@@ -295,7 +299,7 @@ def troubles(view: View, now_ms: int) -> Iterator[Trouble]:
 
 
 def _troubles_of_wal(view: View, now_ms: int) -> Iterator[Trouble]:
-    for row in (one for one in sorted_groups(view) if one.names):
+    for row in (group for group in sorted_groups(view) if group.names):
         archive, command = row.stream.archive, "meshswarm backup run"
         is_based = archive.gap_ms and newest_base(view, row) is not None
         if archive.failure:
@@ -344,7 +348,7 @@ def _troubles_of(backup: Backup, title: str, plan: BackupPlan) -> Iterator[Troub
         only_appends = "403 Forbidden" in backup.untidy or "Access Denied" in backup.untidy
         command = "meshswarm backup enable --keep all" if only_appends else again
         yield Trouble(kind="failed", subject="backup", headline=said, reason=why, command=command)
-    for part in (one for one in backup.parts if one.has_shrunk):
+    for part in (part for part in backup.parts if part.has_shrunk):
         yield Trouble(
             kind="shrunk",
             subject=part.name,
@@ -360,7 +364,7 @@ def rehearsed_by(view: View, trial: ServiceSpec) -> ServiceSpec | None:
     """Return the spec for which this service stands in a rehearsal; None for other services."""
     if (row := view.restores.get(trial.labels.get(TRIAL, ""))) is None or row.rehearsal is None:
         return None
-    specs = {trial_name(f"{one.name}.1", row.id): one for one in row.rehearsal.specs}
+    specs = {trial_name(f"{spec.name}.1", row.id): spec for spec in row.rehearsal.specs}
     return specs.get(trial.name)
 
 

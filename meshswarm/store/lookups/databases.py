@@ -28,9 +28,9 @@ def database_use(view: View, task: TaskSpec) -> DatabaseUse | None:
         default = marks.get(login.default) or (login.default and text_mark(login.default.encode()))
         marks[login.name] = default if value is None else stored_mark(view, value)
     mounts = {
-        one.target: posixpath.join(one.source or "", one.subpath).rstrip("/")
-        for one in task.mounts
-        if one.kind in (MountKind.VOLUME, MountKind.BIND) and not one.read_only
+        mount.target: posixpath.join(mount.source or "", mount.subpath).rstrip("/")
+        for mount in task.mounts
+        if mount.kind in (MountKind.VOLUME, MountKind.BIND) and not mount.read_only
     }
     return DatabaseUse(
         image=str(task.image),
@@ -53,7 +53,7 @@ def value_of(task: TaskSpec, variables: tuple[str, ...]) -> bytes | FileUse | No
             return text.encode()
         if path := task.environment.get(f"{name}_FILE"):
             of_host = FileUse(kind=FileKind.CONFIG, source="", target=path)
-            return next((one for one in task.files if one.target == path), of_host)
+            return next((use for use in task.files if use.target == path), of_host)
     return None
 
 

@@ -61,7 +61,9 @@ def can_mean(source: str, volume: str) -> bool:
 
 def sources_of(spec: TaskSpec) -> list[str]:
     """Return the named volumes of a spec, with their placeholders."""
-    return [one.source for one in spec.mounts if one.kind is MountKind.VOLUME and one.source]
+    return [
+        mount.source for mount in spec.mounts if mount.kind is MountKind.VOLUME and mount.source
+    ]
 
 
 def engine_name(view: View, node_id: NodeId, held_name: str) -> str:
@@ -85,7 +87,7 @@ def tasks_with(view: View, node_id: NodeId, volume: str) -> Iterator[Task]:
         task = view.tasks[task_id]
         if sources := sources_of(view.spec_of(task).task):
             values = task.placeholder_values(node_id, node.name if node else node_id)
-            if any(can_mean(partly_filled(one, values), volume) for one in sources):
+            if any(can_mean(partly_filled(source, values), volume) for source in sources):
                 yield task
 
 
@@ -98,8 +100,10 @@ def claims(view: View, node_id: NodeId, volume: str) -> list[str]:
             return [f"the restore of {restore.title}"]
     if (row := group_among(view, (volume,), (node_id,))) is not None and row.takeover is not None:
         return [f"the takeover of {row.title}"]
-    tasks = (one for one in tasks_with(view, node_id, volume) if not one.status.state.is_terminal)
-    return sorted({f"{one.service_name}.{one.slot or node_id}" for one in tasks})
+    tasks = (
+        task for task in tasks_with(view, node_id, volume) if not task.status.state.is_terminal
+    )
+    return sorted({f"{task.service_name}.{task.slot or node_id}" for task in tasks})
 
 
 def in_words(users: list[str]) -> str:
@@ -176,7 +180,7 @@ class Needs:
                 found[key].add(_rollback(f"stack {revision.spec.name}"))
         # In a containerd store, the original of a pushed image is an image of its own.
         for image in self._view.images.values():
-            for original in {one.source_id for one in image.names if one.source_id}:
+            for original in {name.source_id for name in image.names if name.source_id}:
                 found[id_key(original)] |= found.get(image.digest, set())
         return found
 

@@ -21,7 +21,9 @@ def count_nodes(view: View) -> int:
     """Return the number of nodes, including members that have not started yet."""
     members = view.members.values()
     waiting = (
-        one.id for one in members if one.role is not MemberRole.CLIENT and not one.is_removed
+        member.id
+        for member in members
+        if member.role is not MemberRole.CLIENT and not member.is_removed
     )
     return len({*view.nodes, *waiting})
 

@@ -23,10 +23,10 @@ def image_named(view: View, name: str, stack: str | None) -> Image | None:
         return view.images.get(name.partition("@")[2])
     wanted = familiar(name)
     pushes = [
-        (one.pushed_at, image.digest)
+        (other.pushed_at, image.digest)
         for image in view.images.values()
-        for one in image.names
-        if one.name == wanted and one.counts_for(stack)
+        for other in image.names
+        if other.name == wanted and other.counts_for(stack)
     ]
     return view.images[max(pushes)[1]] if pushes else None
 
@@ -35,13 +35,13 @@ def naming_of(view: View, name: str, stack: str | None) -> ImageName | None:
     """Return the push through which a name means its image for this stack."""
     image, wanted = image_named(view, name, stack), familiar(name)
     names = image.names if image else ()
-    fitting = (one for one in names if one.name == wanted and one.counts_for(stack))
-    return max(fitting, key=lambda one: one.pushed_at, default=None)
+    fitting = (other for other in names if other.name == wanted and other.counts_for(stack))
+    return max(fitting, key=lambda other: other.pushed_at, default=None)
 
 
 def users_of(view: View, digest: str) -> list[str]:
     """Return the names of the services and jobs whose present spec has this digest."""
-    return sorted(one.name for one in present_specs(view) if digest in one.task.digests)
+    return sorted(spec.name for spec in present_specs(view) if digest in spec.task.digests)
 
 
 def pinned_digests(view: View) -> set[str]:
@@ -60,7 +60,7 @@ def irreplaceable(view: View) -> list[Image]:
     digests = pinned_digests(view)
     names = {familiar(x.image) for x in _needed_specs(view) if x.image and not x.image_digest}
     for image in view.images.values():
-        if any(one.is_current and not one.stack and one.name in names for one in image.names):
+        if any(name.is_current and not name.stack and name.name in names for name in image.names):
             digests.add(image.digest)
     rows = (view.images.get(digest) for digest in sorted(digests))
     return [image for image in rows if image is not None and not image.is_discarded]
@@ -68,12 +68,14 @@ def irreplaceable(view: View) -> list[Image]:
 
 def mounts_of(view: View, digest: str) -> list[Mount]:
     """Return the mounts of services, jobs and kept revisions that have this content."""
-    return [one for task in _needed_specs(view) for one in task.mounts if one.content == digest]
+    return [
+        mount for task in _needed_specs(view) for mount in task.mounts if mount.content == digest
+    ]
 
 
 def _needed_specs(view: View) -> tuple[TaskSpec, ...]:
-    kept = (one.task for numbered in view.revisions.values() for one in numbered.values())
-    present = (one.task for one in present_specs(view))
+    kept = (revision.task for numbered in view.revisions.values() for revision in numbered.values())
+    present = (spec.task for spec in present_specs(view))
     of_stacks = (task for row in view.stack_revisions.values() for task in row.tasks)
     return (*kept, *of_stacks, *present)
 

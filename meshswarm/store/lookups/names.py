@@ -33,7 +33,7 @@ def no_stack(name: str, known: Iterable[str]) -> NotFound:
 
 def is_node_name(text: str, members: Iterable[Member]) -> bool:
     """Return whether a node has or had this name, which is then no beginning of an id."""
-    return any(one.name == text and one.role is not MemberRole.CLIENT for one in members)
+    return any(member.name == text and member.role is not MemberRole.CLIENT for member in members)
 
 
 def task_by_id(target: str, tasks: Iterable[Task]) -> TaskId:

@@ -27,8 +27,8 @@ STACK_LABEL = "com.docker.stack.namespace"
 
 def specs_in(view: View) -> list[ServiceSpec]:
     """Return the specs of all services and jobs, the oldest first."""
-    rows = [(one.created_at_ms, one.spec) for one in view.services.values()]
-    rows += [(one.created_at_ms, one.spec.service) for one in view.jobs.values()]
+    rows = [(service.created_at_ms, service.spec) for service in view.services.values()]
+    rows += [(job.created_at_ms, job.spec.service) for job in view.jobs.values()]
     return [spec for _, spec in sorted(rows, key=lambda row: (row[0], row[1].name))]
 
 
@@ -130,7 +130,9 @@ class Owners:
                 return stack
         if holders := self._holders.get(name):
             # Release 0.3 recorded no owners. Its volumes fall to a stack only if no other fits.
-            fitting = {one for service in holders for one in prefixes(service)} & {*prefixes(name)}
+            fitting = {prefix for service in holders for prefix in prefixes(service)} & {
+                *prefixes(name)
+            }
             return fitting.pop() if len(fitting) == 1 else ""
         return self.by_name(name)
 
@@ -160,7 +162,7 @@ class Owners:
     def _with_placeholders(self) -> list[tuple[str, str]]:
         rows = [(row.name, row.stack) for row in self.view.owners.values()]
         claims = [(name, stack) for (kind, name), stack in self.claimed.items() if kind == VOLUME]
-        return [one for one in (*sorted(rows), *claims) if "{{" in one[0]]
+        return [pair for pair in (*sorted(rows), *claims) if "{{" in pair[0]]
 
     @cached_property
     def _holders(self) -> dict[str, set[str]]:

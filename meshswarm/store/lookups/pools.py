@@ -12,9 +12,9 @@ from meshswarm.store.view import View
 def holder_of(view: View, token_id: str) -> tuple[NodePool, PoolNode] | None:
     """Return the pool and the node for which a join token was made; None for other tokens."""
     for pool in view.node_pools.values():
-        for one in pool.state.nodes:
-            if token_id in one.token_ids:
-                return pool, one
+        for node in pool.state.nodes:
+            if token_id in node.token_ids:
+                return pool, node
     return None
 
 
@@ -38,7 +38,7 @@ def why_kept(view: View, node_id: NodeId) -> str:
         if node is not None and backup is not None and backup.to == node.name:
             return f"it keeps the backups of {backup.volume}"
     for image in view.images.values():
-        if [one for one in image.nodes if one in view.nodes] == [node_id]:
+        if [other for other in image.nodes if other in view.nodes] == [node_id]:
             return "it has the only copy of an image (`meshswarm image ls`)"
     return ""
 
@@ -50,7 +50,7 @@ def _volumes_on(view: View, node_id: NodeId) -> list[str]:
         for row in view.held_volumes.values()
         if names_on(row, node_id) or (row.node_id == node_id and row.unnamed_of in view.services)
     ]
-    tasks = (view.tasks[one] for one in view.tasks_by_node.get(node_id, ()))
+    tasks = (view.tasks[task_id] for task_id in view.tasks_by_node.get(node_id, ()))
     return held + [
         task.service_name
         for task in tasks

@@ -14,5 +14,7 @@ def protects_by_default(view: View) -> bool:
 
 def protection_of(specs: Iterable[ServiceSpec]) -> Protection | None:
     """Return why the stack of these services is protected as a whole; None if it is not."""
-    marks = {one.labels.get(PROTECTION) for one in specs}
-    return next((one for one in (Protection.AUTO, Protection.DEFAULT) if one.value in marks), None)
+    marks = {spec.labels.get(PROTECTION) for spec in specs}
+    return next(
+        (value for value in (Protection.AUTO, Protection.DEFAULT) if value.value in marks), None
+    )

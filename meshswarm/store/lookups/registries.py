@@ -22,6 +22,8 @@ def engine_nodes(view: View) -> list[Node]:
 
 def pulls_from(view: View, node_id: NodeId, host: str) -> bool:
     """Return whether a task that is live on the node, or moves there, needs this registry."""
-    live = {(one.service_id, one.revision): one for one in view.tasks_on(node_id) if one.is_live}
+    live = {
+        (task.service_id, task.revision): task for task in view.tasks_on(node_id) if task.is_live
+    }
     specs = [view.spec_of(task).task for task in live.values()] + specs_moving_to(view, node_id)
     return any(host in registries_of(spec, view.images) for spec in specs)

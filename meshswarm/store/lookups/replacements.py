@@ -17,7 +17,7 @@ def dependents_of(view: View, names: Iterable[str]) -> set[ServiceId]:
     while waiting:
         new = set(view.dependents.get(waiting.pop(), ())) - found
         found |= new
-        waiting += (view.services[one].spec.name for one in new)
+        waiting += (view.services[service_id].spec.name for service_id in new)
     return found
 
 
@@ -31,9 +31,11 @@ def clients_of(view: View, service: Service) -> set[ServiceId]:
     found = dependents_of(view, [spec.name])
     if spec.stack and program_of(spec.task):
         stack = view.services_of(spec.stack)
-        known = {one.id for one in stack if program_of(one.spec.task)}
-        others = (one for one in stack if one.id not in known)
-        found |= {one.id for one in others if not known & dependents_of(view, [one.spec.name])}
+        known = {other.id for other in stack if program_of(other.spec.task)}
+        others = (other for other in stack if other.id not in known)
+        found |= {
+            other.id for other in others if not known & dependents_of(view, [other.spec.name])
+        }
     return found
 
 
@@ -54,20 +56,22 @@ def is_replaced(view: View, service: Service) -> bool:
         is_running = task.is_live and task.status.state is TaskState.RUNNING
         return is_running and task.status.health not in early
 
-    if any(has_started(task := view.tasks[one]) and not _goes_off(view, task) for one in ids):
+    if any(
+        has_started(task := view.tasks[task_id]) and not _goes_off(view, task) for task_id in ids
+    ):
         return False
     tasks = view.tasks_of(service.id)
     may_end = spec.task.restart.condition is not RestartCondition.ANY
-    if may_end and any(one.status.state is TaskState.COMPLETE for one in tasks):
+    if may_end and any(task.status.state is TaskState.COMPLETE for task in tasks):
         return False  # a migration
     if any(map(has_started, tasks)):
         return True
-    former = [one for one in tasks if not one.is_live]
+    former = [task for task in tasks if not task.is_live]
     if is_rolled_out:
-        return any(_was_stopped(view, one) for one in former)
+        return any(_was_stopped(view, task) for task in former)
     if any(_has_failed_rollout(view, task) for task in tasks if task.is_live):
         return False
-    last = max(former, key=lambda one: one.created_at_ms, default=None)
+    last = max(former, key=lambda task: task.created_at_ms, default=None)
     if last is None or not _was_stopped(view, last):
         return False
     return len(former) < len(tasks) or last.ending is Reason.VOLUME_TRANSFER
@@ -86,7 +90,7 @@ def _goes_off(view: View, task: Task) -> bool:
     node = view.nodes.get(task.node_id or NodeId(""))
     if node is None or not node.is_shutting_down:
         return False
-    has_data = any(not one.read_only for one in view.spec_of(task).task.mounts)
+    has_data = any(not mount.read_only for mount in view.spec_of(task).task.mounts)
     return has_data or node.state in (NodeState.SUSPECT, NodeState.DOWN)
 
 

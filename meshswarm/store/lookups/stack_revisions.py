@@ -101,7 +101,7 @@ def _not_rejected(view: View, stack: str, service: str = "") -> list[StackRevisi
 def task_in(revision: StackRevision | None, service: str) -> TaskSpec | None:
     """Return what the service ran in this revision; None if it was not part of it."""
     specs = revision.spec.services if revision else ()
-    return next((one.task for one in specs if one.name == service), None)
+    return next((spec.task for spec in specs if spec.name == service), None)
 
 
 def revision_in_words(view: View, service: Service, number: int) -> str:
@@ -119,7 +119,7 @@ def task_before(view: View, service: Service) -> TaskSpec | None:
     if stable is not None and stable.task != present:
         return stable.task
     # Only the ended tasks tell which version that was made by hand has worked.
-    first = min(number for number, one in kept.items() if one.task == present)
+    first = min(number for number, revision in kept.items() if revision.task == present)
     ran = (
         (task.created_at_ms, task.revision)
         for task in view.tasks_of(service.id)
@@ -152,10 +152,10 @@ def task_after(view: View, command: RollBackService) -> TaskSpec | None:
 def gist_of(revision: StackRevision) -> object:
     """Return what a rollback to the revision would restore."""
     specs = {
-        one.name: evolve(one, replicas=0)
-        if one.autoscale or one.name in revision.note.without_replicas
-        else one
-        for one in revision.spec.services
+        service.name: evolve(service, replicas=0)
+        if service.autoscale or service.name in revision.note.without_replicas
+        else service
+        for service in revision.spec.services
     }
     contents = {(file.kind, file.name, file.digest) for file in revision.files}
     return specs, {job.name: job for job in revision.spec.jobs}, contents

@@ -151,7 +151,7 @@ def drain_by_ms(view: View, node: Node, service: str) -> int:
     """
     for row in view.volume_sets.values() if node.drain_by_ms else ():
         is_here = row.primary == node.id and service in row.services
-        if is_here and any(one.drain_by_ms == node.drain_by_ms for one in row.history):
+        if is_here and any(switch.drain_by_ms == node.drain_by_ms for switch in row.history):
             return 0
     return node.drain_by_ms
 
@@ -160,7 +160,12 @@ def failback_of(view: View, row: VolumeGroup) -> Switch | None:
     """Return the takeover that can be undone now: the tasks have not worked since, and the lost
     primary is back with its data."""
     lost = next(
-        (one for one in row.history if one.epoch == row.failback_epoch and one.is_measured), None
+        (
+            switch
+            for switch in row.history
+            if switch.epoch == row.failback_epoch and switch.is_measured
+        ),
+        None,
     )
     return lost if lost and row.takeover is None and can_start_groups(view, lost.source) else None
 
@@ -176,9 +181,10 @@ def spare_epochs(row: VolumeGroup, node_id: NodeId) -> tuple[int, ...]:
     if not (row.policy.streams and is_in_place and is_proven) or row.stream.remarks:
         return ()
     moves = takewhile(
-        lambda one: one.lost_ms == 0 and one.kind is not TakeoverKind.RESTORE, row.history[::-1]
+        lambda switch: switch.lost_ms == 0 and switch.kind is not TakeoverKind.RESTORE,
+        row.history[::-1],
     )
-    return tuple(one.epoch for one in moves if one.source == node_id)
+    return tuple(switch.epoch for switch in moves if switch.source == node_id)
 
 
 def members_of(view: View, row: VolumeGroup) -> list[ServiceSpec]:
@@ -200,9 +206,13 @@ def takes_capacity(spec: TaskSpec) -> bool:
 
 def needs_capacity(view: View, row: VolumeGroup) -> bool:
     """Return whether other tasks could keep those of the volume group off a node."""
-    if any(takes_capacity(one.task) for one in members_of(view, row)):
+    if any(takes_capacity(member.task) for member in members_of(view, row)):
         return True
-    rules = (rule for one in view.services.values() for rule in one.spec.task.placement.affinities)
+    rules = (
+        rule
+        for service in view.services.values()
+        for rule in service.spec.task.placement.affinities
+    )
     return any(rule.is_apart and rule.service in row.services for rule in rules)
 
 
@@ -214,13 +224,18 @@ def specs_standing_by(view: View, node_id: NodeId) -> list[TaskSpec]:
 
 def peers_of(view: View, row: VolumeGroup) -> tuple[GroupPeer, ...]:
     """Return the volume group's primary and standbys, as far as they are in the overlay."""
-    found = (_peer(view, one) for one in (row.primary, *(one.node_id for one in row.standbys)))
+    found = (
+        _peer(view, node_id)
+        for node_id in (row.primary, *(standby.node_id for standby in row.standbys))
+    )
     return tuple(filter(None, found))
 
 
 def standby_addresses(view: View) -> list[str]:
     """Return the addresses that the standbys of streamed groups have in networks of tasks."""
-    return [one for row in view.volume_sets.values() for one in row.stream.addresses.values()]
+    return [
+        address for row in view.volume_sets.values() for address in row.stream.addresses.values()
+    ]
 
 
 def addresses_in(view: View, row: VolumeGroup, name: str) -> dict[NodeId, str]:

@@ -57,23 +57,29 @@ def prospect_of_data(view: View, row: VolumeGroup) -> Prospect:
     """
     if is_lost(view, row.primary):
         return _without_primary(view, row)
-    nodes = [view.nodes[one.node_id] for one in row.standbys if not is_lost(view, one.node_id)]
+    nodes = [
+        view.nodes[standby.node_id]
+        for standby in row.standbys
+        if not is_lost(view, standby.node_id)
+    ]
     active = [node.id for node in nodes if node.availability is Availability.ACTIVE]
     if not nodes:
         return Prospect("no node that is up keeps a copy", "meshswarm help standby", "see")
     if not active:
         return Prospect("its standby takes no tasks", f"meshswarm node activate {nodes[0].name}")
-    if all(view.nodes[one].is_unhealthy_for_groups for one in active):
+    if all(view.nodes[node_id].is_unhealthy_for_groups for node_id in active):
         return Prospect(
             f"its standby on {_names(view, active)} is unhealthy", "meshswarm doctor", "see"
         )
     obstacle = why_cannot_start(view, row, active[0])
-    if not (active := [one for one in active if not why_cannot_start(view, row, one)]):
+    if not (active := [node_id for node_id in active if not why_cannot_start(view, row, node_id)]):
         return Prospect(f"its standby on {obstacle}", "meshswarm help standby", "see")
     if row.failure:
         again = f"meshswarm volume move {row.main_volume} --to {name_of(view, active[0])}"
         return Prospect(f"the last move failed ({row.failure})", again, "to try again")
-    is_close = any(one.state is CopyState.WHOLE and one.node_id in active for one in row.standbys)
+    is_close = any(
+        standby.state is CopyState.WHOLE and standby.node_id in active for standby in row.standbys
+    )
     goal = "synchronous, which needs a running server" if row.policy.streams else "in sync"
     when = "" if is_close else f" once its copy is {goal}"
     return Prospect(f"the standby on {_names(view, active)} takes over{when}")
@@ -81,13 +87,13 @@ def prospect_of_data(view: View, row: VolumeGroup) -> Prospect:
 
 def _without_primary(view: View, row: VolumeGroup) -> Prospect:
     whole, volume = whole_copies(view, row), row.main_volume
-    offers = [one.offer.lacks_ms for one in row.standbys if one.offer is not None]
+    offers = [standby.offer.lacks_ms for standby in row.standbys if standby.offer is not None]
     if not whole:
         return Prospect("no standby has a complete copy", _forget(view, row), "to give the data up")
-    if all(is_lost(view, one) for one in whole):
+    if all(is_lost(view, node_id) for node_id in whole):
         text = f"it waits for the copy on {_names(view, whole)}, which is down too"
         return Prospect(text, f"{_forget(view, row)} --force", "to give the data up")
-    if not any(can_start_groups(view, one) for one in whole):
+    if not any(can_start_groups(view, node_id) for node_id in whole):
         text = f"it waits for the copy on {_names(view, whole)}, which is unhealthy"
         return Prospect(text, "meshswarm doctor", "see")
     command = f"meshswarm volume takeover {volume}"
@@ -98,7 +104,11 @@ def _without_primary(view: View, row: VolumeGroup) -> Prospect:
         text = f"the copy may lack all writes since the last {undone[0]}"
         return Prospect(text, command, "to accept that")
     if row.policy.streams and not (row.takeover and row.takeover.is_accepted):
-        offers = [0 if one == row.stream.sync else None for one in whole if not is_lost(view, one)]
+        offers = [
+            0 if node_id == row.stream.sync else None
+            for node_id in whole
+            if not is_lost(view, node_id)
+        ]
     if offers and not any(map(row.policy.bears, offers)):
         lack = "confirmed commits" if row.policy.streams else "more writes than `max_loss` allows"
         return Prospect(f"the copy may lack {lack}", command, "to accept that")
@@ -121,12 +131,12 @@ def start_warnings(view: View, row: VolumeGroup) -> list[str]:
 
 def failed_checks(view: View, row: VolumeGroup) -> list[str]:
     """Return the causes if failed checks leave the group with too few copies that can take over."""
-    copies = [one.node_id for one in row.standbys if one.state is not CopyState.COPYING]
-    if sum(not why_cannot_start(view, row, one) for one in copies) >= row.policy.copies:
+    copies = [standby.node_id for standby in row.standbys if standby.state is not CopyState.COPYING]
+    if sum(not why_cannot_start(view, row, node_id) for node_id in copies) >= row.policy.copies:
         return []
-    others = [one for one in row.start_obstacles if one != row.primary]
-    others.sort(key=lambda one: (row.standby(one) is None, name_of(view, one)))
-    causes = filter(None, (why_cannot_start(view, row, one) for one in others))
+    others = [node_id for node_id in row.start_obstacles if node_id != row.primary]
+    others.sort(key=lambda node_id: (row.standby(node_id) is None, name_of(view, node_id)))
+    causes = filter(None, (why_cannot_start(view, row, node_id) for node_id in others))
     return list(islice(causes, MOST_CAUSES))
 
 
@@ -183,7 +193,7 @@ def check_restore(view: View, volume: str, node_id: NodeId) -> None:
 
 def copies_in_words(view: View, row: VolumeGroup) -> str:
     """Return what is deleted when a group ends, as a part of a sentence; "" if nothing is."""
-    copies = _names(view, [one.node_id for one in row.standbys], " and ")
+    copies = _names(view, [standby.node_id for standby in row.standbys], " and ")
     parts = copies and f"the copy on {copies}", row.kept and count(len(row.kept), "snapshot")
     return " and ".join(str(part) for part in parts if part)
 
@@ -197,8 +207,8 @@ def released_copies_in_words(view: View, row: VolumeGroup) -> str:
 
 def whole_copies(view: View, row: VolumeGroup) -> list[NodeId]:
     """Return the nodes of the cluster that have a complete copy, even if they are down."""
-    whole = (one.node_id for one in row.standbys if one.state is not CopyState.COPYING)
-    return [one for one in whole if one in view.nodes]
+    whole = (standby.node_id for standby in row.standbys if standby.state is not CopyState.COPYING)
+    return [node_id for node_id in whole if node_id in view.nodes]
 
 
 def _forget(view: View, row: VolumeGroup) -> str:
@@ -207,4 +217,4 @@ def _forget(view: View, row: VolumeGroup) -> str:
 
 
 def _names(view: View, node_ids: list[NodeId], last: str = " or ") -> str:
-    return listed(sorted(name_of(view, one) for one in node_ids), last)
+    return listed(sorted(name_of(view, node_id) for node_id in node_ids), last)

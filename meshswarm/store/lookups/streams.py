@@ -55,7 +55,7 @@ def archived_by_ms(view: View, row: VolumeGroup) -> int:
 
 def newest_base(view: View, row: VolumeGroup) -> tuple[Backup, Part] | None:
     """Return the newest backup from which the volume group's archive leads to its present data."""
-    for backup in sorted(view.backups.values(), key=lambda one: one.order, reverse=True):
+    for backup in sorted(view.backups.values(), key=lambda backup: backup.order, reverse=True):
         for part in backup.parts:
             if part.snapshot and part.recovery and part.recovery.line == row.stream.archive.line:
                 return backup, part

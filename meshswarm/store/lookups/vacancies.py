@@ -54,7 +54,7 @@ class Vacancies:
         changed = set(view.tasks.differing(before.tasks))
         if families is not self.families and families != self.families:
             new = (key for key, family in families.items() if self.families.get(key) != family)
-            changed.update(one for key in new for one in view.tasks_by_service.get(key, ()))
+            changed.update(task_id for key in new for task_id in view.tasks_by_service.get(key, ()))
             for place in (x for x in self.task_ids if families.get(x[0]) != self.families[x[0]]):
                 del task_ids[place]
                 nodes.pop(place, None)
@@ -63,7 +63,7 @@ class Vacancies:
         touched = {task.node_id for task in (*old, *present)}
         for place in _file(task_ids, families, old, present):
             touched.add(nodes.pop(place, None))
-            if not (tasks := [view.tasks[one] for one in task_ids[place]]):
+            if not (tasks := [view.tasks[task_id] for task_id in task_ids[place]]):
                 del task_ids[place]
             elif (node_id := _vacant_on(families[place[0]], tasks)) is not None:
                 touched.add(nodes.setdefault(place, node_id))
@@ -80,7 +80,7 @@ def _file(
     """Take the old tasks out of their places, add the new ones, and return these places."""
     places = set[Place]()
     for tasks, change in ((old, frozenset.difference), (new, frozenset.union)):
-        for task in (one for one in tasks if one.service_id in families):
+        for task in (task for task in tasks if task.service_id in families):
             places.add(place := (families[task.service_id][0], slot_of(task)))
             task_ids[place] = change(task_ids.get(place, frozenset()), (task.id,))
     return places
@@ -88,8 +88,8 @@ def _file(
 
 def last_placed(service_id: ServiceId, tasks: Iterable[Task]) -> Task | None:
     """Return the service's newest task that has or had a node. A live one is preferred."""
-    placed = (one for one in tasks if one.service_id == service_id and one.node_id is not None)
-    return max(placed, key=lambda one: (one.is_live, one.fencing.index, one.id), default=None)
+    placed = (task for task in tasks if task.service_id == service_id and task.node_id is not None)
+    return max(placed, key=lambda task: (task.is_live, task.fencing.index, task.id), default=None)
 
 
 def _vacant_on(family: Sequence[ServiceId], tasks: Sequence[Task]) -> NodeId | None:
@@ -97,19 +97,19 @@ def _vacant_on(family: Sequence[ServiceId], tasks: Sequence[Task]) -> NodeId | N
         return None
     if (main := last_placed(family[0], tasks)) is None:
         return None
-    present = {one.service_id for one in tasks if one.is_live and one.node_id == main.node_id}
+    present = {task.service_id for task in tasks if task.is_live and task.node_id == main.node_id}
     return None if present.issuperset(family) else main.node_id
 
 
 def _families(view: View) -> Families:
-    services = [one for one in view.services.values() if not one.spec.mode.is_job]
-    rules = (rule for one in services for rule in one.spec.task.placement.affinities)
+    services = [service for service in view.services.values() if not service.spec.mode.is_job]
+    rules = (rule for service in services for rule in service.spec.task.placement.affinities)
     shunned = {rule.service for rule in rules if rule.is_apart}
     needy = {x.id for x in services if takes_capacity(x.spec.task) or x.spec.name in shunned}
     sidecars: dict[ServiceId, set[ServiceId]] = {}
-    for one in services if needy else ():
-        if (main := _main_of(view, one)) is not None:
-            sidecars.setdefault(main.id, set()).add(one.id)
+    for service in services if needy else ():
+        if (main := _main_of(view, service)) is not None:
+            sidecars.setdefault(main.id, set()).add(service.id)
     found = ((main, *sorted(others - {main})) for main, others in sidecars.items())
     return {key: family for family in found if not needy.isdisjoint(family) for key in family}
 

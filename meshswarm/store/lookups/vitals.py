@@ -71,7 +71,9 @@ def _last_check(view: View, service: Service) -> Observation:
 
 def was_tried(view: View, service: Service, digest: str) -> bool:
     """Return whether the service has had this digest before."""
-    kept = (one.task.image_digest for one in view.revisions.get(service.id, Map()).values())
+    kept = (
+        revision.task.image_digest for revision in view.revisions.get(service.id, Map()).values()
+    )
     return digest in (*kept, *observation_of(view, service).tried_digests)
 
 

@@ -20,7 +20,9 @@ def holders(view: View, volume: str) -> list[NodeId]:
     """Return the nodes that have the volume of a slot; without any, those whose tasks mount it."""
     held = {places_of(row).get(volume) for row in view.held_volumes.values()}
     found = sorted(node_id for node_id in held if node_id is not None)
-    return found or [one for one in sorted(view.nodes) if tasks_using(view, one, [volume])]
+    return found or [
+        node_id for node_id in sorted(view.nodes) if tasks_using(view, node_id, [volume])
+    ]
 
 
 def present_holders(view: View, volume: str) -> list[NodeId]:
@@ -57,7 +59,7 @@ def node_with(
             hint="meshswarm volume ls",
         )
     if len(found) > 1:
-        names = ", ".join(sorted(name_of(view, one) for one in found))
+        names = ", ".join(sorted(name_of(view, node_id) for node_id in found))
         raise Invalid(f"each of {names} has a volume {volume}: choose one with {option}")
     return found[0]
 

@@ -35,7 +35,7 @@ def transfer_using(view: View, node_id: NodeId, name: str) -> VolumeTransfer | N
         if name in row.names and row.locks(node_id):
             return row
         own = tuple(
-            named(one, row.id) for one in row.names for named in (staged_name, retained_name)
+            named(other, row.id) for other in row.names for named in (staged_name, retained_name)
         )
         if node_id == row.target and name.removesuffix(BEGUN) in own:
             return row
@@ -80,7 +80,7 @@ def may_keep_running(view: View, node_id: NodeId, paths: Mapping[str, Sequence[s
     all_specs = (view.spec_of(task).task for task in view.tasks_on(node_id) if task.is_live)
     mounted = [f"{x.source}/{x.subpath}" for spec in all_specs for x in spec.mounts]
     files = [f"{name}/{path}" for name, some in paths.items() for path in some]
-    is_mounted = any(is_within(one, file) for one in mounted for file in files)
+    is_mounted = any(is_within(mount, file) for mount in mounted for file in files)
     return not (is_mounted or any(map(program_of, specs)))
 
 
@@ -93,7 +93,7 @@ def tasks_beside(
     pairs = [(task.id, task.network_task) for task in here if task.network_task is not None]
     if with_mains:
         pairs += [(main, sidecar) for sidecar, main in pairs]
-    while more := {one for one, other in pairs if other in found} - found:
+    while more := {task_id for task_id, other in pairs if other in found} - found:
         found |= more
     return [task for task in here if task.id in found]
 
@@ -107,7 +107,7 @@ def tasks_moved_by(view: View, row: VolumeTransfer) -> list[Task]:
     """Return the running tasks that a move has yet to stop."""
     if row.kind is not TransferKind.MOVE or row.phase is not TransferPhase.CHECKING:
         return []
-    return [one for one in tasks_to_stop(view, row) if one.status.state is TaskState.RUNNING]
+    return [task for task in tasks_to_stop(view, row) if task.status.state is TaskState.RUNNING]
 
 
 def specs_moving_to(view: View, node_id: NodeId) -> list[TaskSpec]:

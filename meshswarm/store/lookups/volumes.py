@@ -51,11 +51,15 @@ def kept_for(view: View, task: Task) -> tuple[str, ...]:
     slot, others = slot_of(task), view.services_by_stack.get(service.spec.stack or "", ())
     # A volume with a `device` only points to its data, so the engine can create it again.
     mounts = view.spec_of(task).task.mounts
-    holding = (one for one in mounts if not is_shared(one) and "device" not in one.driver_options)
-    names = {name_for(path_of(one) or one.source or "", task.service_name, slot) for one in holding}
+    holding = (
+        mount for mount in mounts if not is_shared(mount) and "device" not in mount.driver_options
+    )
+    names = {
+        name_for(path_of(mount) or mount.source or "", task.service_name, slot) for mount in holding
+    }
     keys = {
         f"{owner_of(view, service)}.{slot}",
-        *(f"{view.services[one].spec.name}.1" for one in others if names),
+        *(f"{view.services[service_id].spec.name}.1" for service_id in others if names),
         *(f"{name}.{RESTORED}" for name in names),
     }
     rows = (view.held_volumes[key] for key in keys if key in view.held_volumes)
@@ -115,8 +119,8 @@ def awaits_carrying(view: View, spec: ServiceSpec, slot: int | str) -> bool:
     held = view.held_volumes.get(f"{spec.name}.{slot}")
     if held is None or unnamed_home(view, held) is None:
         return False
-    given = (one.target for one in spec.task.mounts if has_given_name(spec.name, one))
-    return any(given_name(spec.name, one, slot) not in places_of(held) for one in given)
+    given = (mount.target for mount in spec.task.mounts if has_given_name(spec.name, mount))
+    return any(given_name(spec.name, name, slot) not in places_of(held) for name in given)
 
 
 def retains_unnamed(view: View, held: HeldVolumes) -> bool:
@@ -131,13 +135,21 @@ def retains_unnamed(view: View, held: HeldVolumes) -> bool:
     if database_of(service.spec.task):
         return service.spec.on_lost_node is not LostNode.EMPTY
     own, members = service.spec, view.services_by_stack.get(service.spec.stack or "", ())
-    askers = (view.services[one].spec for one in members if view.services[one].spec.standby)
-    return any(_follows(own, one) or _follows(one, own) for one in askers)
+    askers = (
+        view.services[service_id].spec
+        for service_id in members
+        if view.services[service_id].spec.standby
+    )
+    return any(_follows(own, spec) or _follows(spec, own) for spec in askers)
 
 
 def _follows(spec: ServiceSpec, other: ServiceSpec) -> bool:
-    near = (one for one in spec.task.placement.affinities if one.is_required and not one.is_apart)
-    return other.name in (spec.task.main_service, *(one.service for one in near))
+    near = (
+        affinity
+        for affinity in spec.task.placement.affinities
+        if affinity.is_required and not affinity.is_apart
+    )
+    return other.name in (spec.task.main_service, *(affinity.service for affinity in near))
 
 
 def refuse_slot(view: View, name: str) -> None:

@@ -51,7 +51,9 @@ class Found:
     @property
     def unread(self) -> tuple[str, ...]:
         """Return the stacks that must be read again."""
-        return tuple(sorted(name for name, one in self.readings.items() if not one.fingerprint))
+        return tuple(
+            sorted(name for name, reading in self.readings.items() if not reading.fingerprint)
+        )
 
 
 @frozen(kw_only=True)

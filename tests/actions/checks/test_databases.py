@@ -71,7 +71,7 @@ class Cluster(test_same_images.Cluster):
         self.control()
 
     def fail(self, after_ms):
-        task = max(self.view.tasks.values(), key=lambda one: one.fencing)
+        task = max(self.view.tasks.values(), key=lambda task: task.fencing)
         status = evolve(task.status, state=TaskState.FAILED, since_ms=SINCE_MS + after_ms)
         report = TaskReport(task_id=task.id, status=status)
         self.view = then(self.view, ReportTasks(node_id=task.node_id, reports=(report,)))
@@ -86,7 +86,7 @@ class Cluster(test_same_images.Cluster):
         for is_settled in (False, True):
             liveness = Liveness(silent_ms=dict.fromkeys(self.view.nodes, 0), observing_ms=10_000)
             found = decide(self.view, None, liveness, LivenessPolicy(), self.view.clock_ms)
-            holds = [one for one in found.commands if isinstance(one, HoldVolumes)]
+            holds = [command for command in found.commands if isinstance(command, HoldVolumes)]
             assert not (is_settled and holds)
             self.view = then(self.view, *holds)
 
@@ -237,8 +237,8 @@ def test_a_database_that_never_worked_can_be_corrected(cluster, after_ms, code):
 @pytest.mark.parametrize(("major", "digest"), [("17", NEW), ("18", OLD)])
 def test_a_moved_tag_is_judged_by_its_image(cluster, monkeypatch, major, digest):
     monkeypatch.setattr(image_updates, "_is_calm", lambda *_: True)
-    for one, version in ((OLD, "17"), (NEW, major)):
-        cluster.images[one] = Declared(pgdata=f"{HOME}/data", versions={"PG_MAJOR": version})
+    for image, version in ((OLD, "17"), (NEW, major)):
+        cluster.images[image] = Declared(pgdata=f"{HOME}/data", versions={"PG_MAJOR": version})
     cluster.start(
         image="postgres", more="x-meshswarm: {image: {update: auto, window: '* * * * *'}}"
     )

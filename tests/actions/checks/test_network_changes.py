@@ -23,7 +23,7 @@ INTERNAL = evolve(OLD, internal=True)
 def shop(use: NetworkUse, *, waits: bool = True) -> StackSpec:
     """Services a and b in one network; b waits for a."""
     specs = [service(name, 1) for name in ("shop_a", "shop_b")]
-    specs = [evolve(one, task=evolve(one.task, networks=(use,))) for one in specs]
+    specs = [evolve(spec, task=evolve(spec.task, networks=(use,))) for spec in specs]
     if waits:
         specs[1] = evolve(specs[1], depends_on=(Dependency(service="shop_a"),))
     return StackSpec(name="shop", services=tuple(specs))

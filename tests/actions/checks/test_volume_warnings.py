@@ -167,7 +167,7 @@ def test_a_database_returns_to_its_data_after_a_renamed_volume_and_after_a_rollb
             view = running(view)
         client.view = view
         [task] = (
-            one for one in view.tasks.values() if one.service_name == "shop_db" and one.is_live
+            task for task in view.tasks.values() if task.service_name == "shop_db" and task.is_live
         )
         return view.nodes[task.node_id].name if task.node_id else ""
 

@@ -56,7 +56,7 @@ class Cluster(FakeClient):
         loaded = load(checkout(self.root, FILES | dict(changes)))
         spec = (await builds.with_current_images(self, loaded, node, ignore)).spec
         specs = (*spec.services, *(job.service for job in spec.jobs))
-        return {one.name: one.task.image_digest for one in specs}
+        return {service.name: service.task.image_digest for service in specs}
 
 
 @pytest.fixture

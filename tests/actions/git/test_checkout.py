@@ -67,7 +67,7 @@ def root(tmp_path, monkeypatch):
     places = {
         os.path.realpath(path if follows else os.path.dirname(path)) for path, follows in named
     }
-    assert [] == [one for one in places if one.startswith(str(outside))]
+    assert [] == [place for place in places if place.startswith(str(outside))]
 
 
 def refusal(root, files, path="app"):
@@ -209,7 +209,7 @@ def test_no_folder_above_is_searched(root, path):
 
 def test_files_and_profiles_are_chosen_as_by_compose(root):
     def names(path, files):
-        return sorted(one.name for one in load(checkout(root, files), path).spec.services)
+        return sorted(service.name for service in load(checkout(root, files), path).spec.services)
 
     more = "services: {a: {image: i}, b: {image: '${B:-i}', profiles: [p]}}"
     assert ["app_a", "app_web"] == names("app", web() | {"app/compose.override.yml": more})
@@ -232,7 +232,7 @@ def test_a_plain_process_gets_no_folder(root):
 )
 def test_files_that_only_fill_a_volume_get_a_warning(root, mode, name, count):
     loaded = load(checkout(root, web(f"volumes: ['./d:/d:{mode}']") | {f"app/d/{name}": ""}))
-    said = [one.partition(":")[0] for one in loaded.warnings]
+    said = [warning.partition(":")[0] for warning in loaded.warnings]
     assert ["commits that change `app/d` do not reach app_web"] * count == said
 
 

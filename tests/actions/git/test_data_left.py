@@ -29,11 +29,11 @@ def compose(**mounts):
 def left_by(folder, first, second, *, has_run=True, former=()):
     view = cluster_of("n1")
     old, new = (
-        load(checkout(folder / n, compose(**one))) for n, one in (("1", first), ("2", second))
+        load(checkout(folder / n, compose(**given))) for n, given in (("1", first), ("2", second))
     )
     view = then(view, PutStack(spec=with_kept_folders(view, old)))
     for spec in specs_of(with_kept_folders(view, old)) if has_run else ():
-        if names := tuple(name_for(one.source, spec.name, "1") for one in spec.task.mounts):
+        if names := tuple(name_for(mount.source, spec.name, "1") for mount in spec.task.mounts):
             where = {"node_id": view.find_node("n1").id, "placed_at": 1}
             view = then(view, HoldVolumes(service=spec.name, slot="1", names=names, **where))
             view = then(view, HoldVolumes(service="former", slot="1", names=former, **where))

@@ -95,7 +95,7 @@ def test_a_field_of_a_later_release_counts_only_if_it_is_set(tmp_path, first):
 
     def later(**more):
         loaded = load(tmp_path / "first")
-        one, *others = sorted(loaded.spec.services, key=lambda one: one.name)
+        one, *others = sorted(loaded.spec.services, key=lambda service: service.name)
         one = attrs.evolve(one, task=Later(**attrs.asdict(one.task, recurse=False), **more))
         spec = attrs.evolve(loaded.spec, services=(one, *others))
         return fingerprint(attrs.evolve(loaded, spec=spec), b"key")

@@ -22,7 +22,7 @@ async def test_the_tasks_that_a_commit_replaces_cause_no_warning():
     assert len({task.node_id for task in hosts.view.tasks.values()}) == 2
     stack = stack_of(web="network_mode: host", db="network_mode: host")
     await _warn_ahead(Reader(hosts.view), GitStack(name="shop", source="repo"), said.append, stack)
-    assert [one.text.partition(",")[0] for one in said] == [
+    assert [notice.text.partition(",")[0] for notice in said] == [
         "shop_db was deployed by hand",
         "shop_web was deployed by hand",
     ]

@@ -59,7 +59,7 @@ def test_requirements_follow_the_hosts_python_and_this_machines_versions():
 def test_no_wheel_needs_a_newer_glibc_than_the_host_has():
     options = pip_target(evolve(EMPTY, glibc="2.34", machine="aarch64"))
     assert "--platform=manylinux_2_34_aarch64" in options
-    assert not any("2_35" in one or "x86" in one for one in options)
+    assert not any("2_35" in option or "x86" in option for option in options)
 
 
 @pytest.mark.slow

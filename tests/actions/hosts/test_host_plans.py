@@ -199,7 +199,7 @@ def test_of_three_years_of_monthly_releases_only_the_last_two_stay(tmp_path):
 
     run_below(tmp_path, steps.switch(facts, GOAL)[0])
 
-    left = {f"{RELEASES}/{one.name}" for one in (tmp_path / RELEASES[1:]).iterdir()}
+    left = {f"{RELEASES}/{path.name}" for path in (tmp_path / RELEASES[1:]).iterdir()}
     assert {earlier[-1], new} == left
     bundles = {folder.name for folder in (tmp_path / BUNDLES[1:]).iterdir()}
     assert {"python-5", "python-w", "restic-1"} == bundles
@@ -256,5 +256,5 @@ def test_uninstall_deletes_only_what_the_node_has_made(tmp_path, kept):
         (data / name).touch()
     (step,) = removal(evolve(BARE, has_data=True), DATA, "clear")
     subprocess.run(["sh", "-euc", step.script.replace(DATA, str(data))], cwd=tmp_path, check=True)
-    assert kept == sorted(str(one.relative_to(data)) for one in data.rglob("*") if one.is_file())
+    assert kept == sorted(str(path.relative_to(data)) for path in data.rglob("*") if path.is_file())
     assert bool(kept) == data.exists()

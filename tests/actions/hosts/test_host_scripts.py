@@ -208,7 +208,7 @@ def test_a_docker_that_was_started_by_hand_is_enabled_once(system, goal):
 
     def planned():
         facts = evolve(EMPTY, is_docker_disabled=system.facts().is_docker_disabled)
-        return [one for one in steps.enter(facts, goal, MEMBER) if "Docker" in one.words]
+        return [step for step in steps.enter(facts, goal, MEMBER) if "Docker" in step.words]
 
     (step,) = planned()
     assert (0, []) == (system.run(step.script).returncode, planned())

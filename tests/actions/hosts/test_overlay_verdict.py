@@ -18,7 +18,7 @@ def verdict(*wires, own=ALL, silent=(), **answers):
     """Return the verdict if all pairs but `silent` have answered, and all nodes in the overlay."""
     view = wired(*wires)
     nodes = view.sorted_nodes()
-    said = {one.id: answers.get(one.name, Tried()) for one in nodes if one.is_wired}
+    said = {node.id: answers.get(node.name, Tried()) for node in nodes if node.is_wired}
     pairs = [(a, b) for a, b in combinations(nodes, 2) if (a.name, b.name) not in silent]
     return judge(view, nodes, own, said, {frozenset({a.id, b.id}) for a, b in pairs})
 
@@ -36,7 +36,7 @@ def test_the_trial_and_doctor_name_the_hosts_whose_traffic_is_plain_text(wires, 
     found.check("it runs")
     assert f"The overlay works between n1, n2 and n3, {end}" == found.summary
     wanted = [f"the traffic of tasks to and from {names} is plain text" for names in plain]
-    assert wanted == [one.partition(":")[0] for one in found.warnings]
+    assert wanted == [warning.partition(":")[0] for warning in found.warnings]
     (finding,) = check_overlay(wired(*wires).sorted_nodes(), ())
     assert found.warnings == ([finding.what] if finding.level.value == "warning" else [])
 
@@ -59,7 +59,7 @@ def test_large_pings_are_missed_only_where_a_node_has_sent_them():
     with pytest.raises(MeshswarmError) as raised:
         found.check("it runs")
     ends = [f"{name} (192.0.2.1) and n3 (192.0.2.1)" for name in ("n1", "n2")]
-    lost = [f"small pings are answered between {one}, but large ones are lost" for one in ends]
+    lost = [f"small pings are answered between {end}, but large ones are lost" for end in ends]
     assert (lost, True) == (found.failures, "lower the MTU" in raised.value.hint)
 
 
@@ -72,7 +72,7 @@ def test_a_new_host_with_a_smaller_mtu_is_warned_of_until_the_stack_is_deployed_
 
     def warnings():
         nodes = client.view.sorted_nodes()
-        answers = {one.id: Tried() for one in nodes}
+        answers = {node.id: Tried() for node in nodes}
         return judge(client.view, nodes, ["n2"], answers, {frozenset(answers)}).warnings
 
     (tmp_path / "compose.yml").write_text("services: {web: {image: x}}")

@@ -31,9 +31,9 @@ def calls(tmp_path, monkeypatch):
 def test_a_password_is_asked_for_once_and_stands_in_no_command_line(calls):
     typed = iter(["wrong", "it's right"])
     passwords = Passwords(lambda _: next(typed))
-    for one in (Shell(), Shell()):
-        one.become_root(passwords)
-        assert "a token\nand more" == one.run("cat # a script", "read", b"a token\nand more")
+    for each_shell in (Shell(), Shell()):
+        each_shell.become_root(passwords)
+        assert "a token\nand more" == each_shell.run("cat # a script", "read", b"a token\nand more")
     assert not any(word in calls.read_text() for word in ("right", "token", "a script"))
 
 

@@ -45,7 +45,7 @@ class Cluster:
         names = f"{self.managers}w"
         roles = {name: MemberRole.WORKER if name == "w" else MemberRole.MANAGER for name in names}
         members = {n: Member(id=n, name=n, role=roles[n], public_key=n.encode()) for n in names}
-        members = {n: evolve(one, address=f"{n}:4747") for n, one in members.items()}
+        members = {n: evolve(member, address=f"{n}:4747") for n, member in members.items()}
         return View(nodes=Map({n: self._node(n) for n in names}), members=Map(members))
 
     def _node(self, name):
@@ -78,7 +78,7 @@ class Cluster:
             raft_state="Leader" if name == leader else "Follower",
             leader_id=leader,
             peers=peers,
-            voters={one: one for one in self.managers},
+            voters={manager: manager for manager in self.managers},
             election_timeout_ms=1,
             **dict.fromkeys(numbers, 1),
         )
@@ -99,7 +99,7 @@ class FakeHost:
         self._cluster, self._unreached = cluster, unreached
 
     def reached(self, addresses):
-        return {one for one in addresses if not one.startswith(self._unreached)}
+        return {address for address in addresses if not address.startswith(self._unreached)}
 
     def carry_out(self, planner, job):
         if any(step.words.startswith("restart") for step in planner(self.facts)):
@@ -301,13 +301,13 @@ def plan(hosts, **options):
 @pytest.mark.parametrize(("unreached", "subnet"), [((), "192.0.2"), (("192.",), "10.1.0")])
 def test_each_host_gets_its_first_own_address_that_the_others_reach(unreached, subnet):
     members = plan(servers(unreached)).members.values()
-    assert [f"{subnet}.{n}:4747" for n in (1, 2, 3)] == [one.address for one in members]
+    assert [f"{subnet}.{n}:4747" for n in (1, 2, 3)] == [member.address for member in members]
 
 
 def test_only_managers_must_be_reached():
     hosts = servers(("192.0.2.3", "10.1.0.3"))
     assert [True, False, False] == [
-        one.is_manager for one in plan(hosts, managers=1).members.values()
+        member.is_manager for member in plan(hosts, managers=1).members.values()
     ]
     with pytest.raises(Conflict, match=r"root@c: the other hosts do not reach it at 192\.0\.2\.3"):
         plan(hosts)
@@ -379,7 +379,7 @@ def test_a_route_into_the_pool_is_refused_with_a_range_that_is_free(routes, spar
     with pytest.raises(Conflict, match=f"to 10.0.0.0/8 on eth1.*`--network-pool {spare}`"):
         plan(servers(routes=routes))
     planned = plan(servers(routes=routes), pool=spare).plan
-    assert 3 * [f"set network.pool to {spare}"] == [one[-2] for one in planned.steps.values()]
+    assert 3 * [f"set network.pool to {spare}"] == [step[-2] for step in planned.steps.values()]
     assert [] == planned.warnings
 
 
@@ -433,7 +433,7 @@ ROCKY = {**ARM, "installer": "dnf", "system": "rocky 9.7", "programs": without("
 )
 def test_the_plan_warns_of_what_a_system_cannot_do(facts, ways_out):
     planned = plan(servers(**facts)[:1], managers=1).plan
-    assert all(way in one for way, one in zip(ways_out, planned.warnings, strict=True))
+    assert all(way in warning for way, warning in zip(ways_out, planned.warnings, strict=True))
     assert not ways_out or "restic" not in " ".join(planned.steps["root@a"])
 
 

@@ -31,13 +31,13 @@ def test_a_witness_gets_neither_docker_nor_packages(docker):
     entry = create(host("a"), host("b"), witness(), job=job)
     planned = entry.plan.steps["root@z"]
     assert "join the cluster as the witness z, at 192.0.2.122:4747" in planned
-    assert [] == [one for one in planned if "package" in one or "Docker" in one]
+    assert [] == [plan for plan in planned if "package" in plan or "Docker" in plan]
     assert [f"root@z: {joining.WITNESS_SECRETS}"] == entry.plan.warnings
 
 
 def test_the_witness_is_one_of_the_three_managers():
     entry = create(host("a"), host("b"), host("c"), witness())
-    assert [True, True, False, True] == [one.is_manager for one in entry.members.values()]
+    assert [True, True, False, True] == [member.is_manager for member in entry.members.values()]
 
 
 @pytest.mark.parametrize(("servers", "managers"), [("a", None), ("ab", 2)])

@@ -194,7 +194,7 @@ async def test_a_node_gets_the_login_for_a_deploy_only_from_a_key_of_that_stack(
     async def sent(stack, image, node_id="ida"):
         asked = Prefetch(node_id=node_id, stack=stack, needed=NeededImage(image=image))
         request = SimpleNamespace(peer=peer, body=codec.unstructure(asked))
-        return b"".join([one async for one in manager._handlers[PREFETCH](request)])
+        return b"".join([answer async for answer in manager._handlers[PREFETCH](request)])
 
     assert b"sesame" in await sent("shop", f"{HOST}/app")
     assert b"" == await sent("shop", "127.0.0.1:1/app")

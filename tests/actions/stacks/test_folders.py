@@ -51,7 +51,9 @@ class Cluster(FakeClient):
         super().__init__(view([node(name) for name in "abc"]))
         self.project, self.said, self.uploaded = folder / "shop", [], 0
         self.on_upload = lambda: None
-        self.services = {one: self._service(one, folder / one) for one in self.view.nodes}
+        self.services = {
+            node_id: self._service(node_id, folder / node_id) for node_id in self.view.nodes
+        }
         (self.project / "data").mkdir(parents=True)
 
     def _service(self, node_id, folder):
@@ -85,7 +87,9 @@ class Cluster(FakeClient):
         return SimpleNamespace(call=call, stream=stream)
 
     def mounting(self, **volumes):
-        lines = (f"  {name}: {{image: x, volumes: [{one}]}}\n" for name, one in volumes.items())
+        lines = (
+            f"  {name}: {{image: x, volumes: [{volume}]}}\n" for name, volume in volumes.items()
+        )
         (self.project / "compose.yml").write_text(f"services:\n{''.join(lines)}")
 
     def write(self, path, data=LARGE):
@@ -104,7 +108,7 @@ class Cluster(FakeClient):
 
     async def start(self, service="db"):
         """Record the service's volumes, as the leader does once a task has run."""
-        names = tuple(one.source for one in self.task(service).mounts)
+        names = tuple(mount.source for mount in self.task(service).mounts)
         hold = {"service": f"shop_{service}", "slot": "1", "node_id": "id-b", "names": names}
         await self.propose(HoldVolumes(**hold, placed_at=self.view.index))
 
@@ -119,12 +123,15 @@ class Cluster(FakeClient):
                 return None
             with tarfile.open(path) as archive:
                 return {
-                    one.name: (one, archive.extractfile(one).read() if one.isreg() else None)
-                    for one in archive
+                    member.name: (
+                        member,
+                        archive.extractfile(member).read() if member.isreg() else None,
+                    )
+                    for member in archive
                 }
 
     def has_said(self, text):
-        return any(text in one for one in self.said)
+        return any(text in message for message in self.said)
 
 
 @pytest.fixture(autouse=True)
@@ -137,7 +144,9 @@ async def running(folder, **volumes):
     cluster = Cluster(folder)
     cluster.mounting(**(volumes or {"db": "./data:/data"}))
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(one.run(), name="images") for one in cluster.services.values()]
+        tasks = [
+            group.create_task(service.run(), name="images") for service in cluster.services.values()
+        ]
         yield cluster
         for task in tasks:
             task.cancel()
@@ -336,9 +345,11 @@ async def test_low_disks_refuse_only_changed_files(tmp_path):
     async with running(tmp_path, db="./data:/data:ro") as cluster:
         cluster.write("data/1")
         await cluster.deploy()
-        for one in cluster.view.sorted_nodes():
-            low = evolve(one, description=evolve(one.description, low_disk="its disk is low"))
-            cluster.view = evolve(cluster.view, nodes=cluster.view.nodes.set(one.id, low))
+        for each_node in cluster.view.sorted_nodes():
+            low = evolve(
+                each_node, description=evolve(each_node.description, low_disk="its disk is low")
+            )
+            cluster.view = evolve(cluster.view, nodes=cluster.view.nodes.set(each_node.id, low))
         assert "unchanged" == (await cluster.deploy())["shop_db"]
         cluster.write("data/2")
         with pytest.raises(Conflict, match=r"no node with an engine can take \./data"):
@@ -354,9 +365,9 @@ async def test_a_mount_that_docker_s_client_adds_leaves_the_large_files_alone(tm
     posted = shown_spec(cluster.view, service)
     posted["TaskTemplate"]["ContainerSpec"]["Mounts"].append({"Type": "tmpfs", "Target": "/t"})
     command, _ = update(cluster.view, service, posted)
-    mounts = {one.target: one for one in command.spec.task.mounts}
+    mounts = {mount.target: mount for mount in command.spec.task.mounts}
     assert MountKind.TMPFS is mounts.pop("/t").kind
-    assert {one.target: one for one in service.spec.task.mounts} == mounts
+    assert {mount.target: mount for mount in service.spec.task.mounts} == mounts
 
 
 NESTED = {"db": "./data:/data", "web": "./data/uploads:/up"}
@@ -369,7 +380,7 @@ async def test_a_part_of_a_folder_stays_in_the_volume_of_the_whole(tmp_path, con
         await cluster.deploy()
         whole, part = cluster.task(), cluster.task("web")
         assert (_source(whole), "uploads") == (_source(part), part.mounts[0].subpath)
-        assert [one.source for one in whole.files] == [one.source for one in part.files]
+        assert [file.source for file in whole.files] == [file.source for file in part.files]
         await cluster.start()
         cluster.mounting(web=NESTED["web"])
         assert "unchanged" == (await cluster.deploy())["shop_web"]
@@ -396,7 +407,7 @@ async def test_folders_that_were_deployed_apart_stay_apart(tmp_path, mode, monke
             await cluster.deploy()
         form = FileForm.SEED if mode == "rw" else FileForm.FOLDER
         assert [(name_of("shop", "data/up"), form)] == [
-            (one.source.removesuffix(".seed"), one.form) for one in cluster.task("web").files
+            (file.source.removesuffix(".seed"), file.form) for file in cluster.task("web").files
         ]
         before = cluster.task("web")
         await cluster.deploy()
@@ -416,7 +427,7 @@ async def test_a_small_writable_folder_keeps_its_times_and_new_times_change_noth
         await cluster.deploy()
         (seed,) = cluster.view.configs.values()
         with tarfile.open(fileobj=io.BytesIO(seed.data)) as archive:
-            assert [first_s, first_s] == [one.mtime for one in archive]
+            assert [first_s, first_s] == [member.mtime for member in archive]
 
         for path in ("data/upload", "data"):
             os.utime(cluster.project / path, (later_s, later_s))

@@ -65,7 +65,7 @@ def refusal(text: str, files: dict[str, bytes], identity: str | None = KEY) -> s
 
 
 def contents(stack: Loaded) -> list[bytes]:
-    return [one.data for one in stack.files]
+    return [content.data for content in stack.files]
 
 
 def dotenv(text: bytes = b"PW=hunter2\n", *options: str) -> bytes:
@@ -90,7 +90,7 @@ def test_the_cluster_keeps_the_settings_of_a_partly_encrypted_file(format):
 def test_the_cluster_opens_an_ini_file_with_escaped_line_ends():
     """Only sops 3.13.0 and 3.13.1 write the key in several lines between triple quotes."""
     parts = encrypted(PLAIN["ini"], f"{THEIRS},{OURS}", "ini").split(b'"""')
-    parts[1::2] = [one.replace(b"\n", b"\\n") for one in parts[1::2]]
+    parts[1::2] = [part.replace(b"\n", b"\\n") for part in parts[1::2]]
     assert contents(loaded(BY_FILE, {"pw": b"".join(parts)})) == [PLAIN["ini"]]
 
 
@@ -144,7 +144,7 @@ def test_a_user_without_the_key_learns_which_file_needs_it():
 def test_a_damaged_file_is_never_taken_for_the_password(format, identity):
     data = encrypted(PLAIN[format], OURS, format)
     cases = (data[:100], data.replace(b",data:", b",data:AAAA"), data.decode().encode("utf-16"))
-    (said,) = {refusal(BY_FILE, {"pw": one}, identity) for one in cases}
+    (said,) = {refusal(BY_FILE, {"pw": case}, identity) for case in cases}
     assert "pw is damaged" in said
 
 
@@ -157,11 +157,11 @@ def with_other_keys(data: bytes, format: str, vault: str) -> bytes:
     if format in ("binary", "json"):
         return data.replace(b'"sops": {', f'"sops": {json.dumps(keys)[:-1]},'.encode())
     if format == "yaml":
-        block = "".join(f"    {kind}: {json.dumps(one)}\n" for kind, one in keys.items())
+        block = "".join(f"    {kind}: {json.dumps(key)}\n" for kind, key in keys.items())
         return data.replace(b"\nsops:\n", f"\nsops:\n{block}".encode())
     start = "sops_" if format == "dotenv" else ""
-    for kind, (one,) in keys.items():
-        data += "".join(f"{start}{kind}__list_0__map_{k}={v}\n" for k, v in one.items()).encode()
+    for kind, (values,) in keys.items():
+        data += "".join(f"{start}{kind}__list_0__map_{k}={v}\n" for k, v in values.items()).encode()
     return data
 
 
@@ -295,7 +295,7 @@ def test_a_container_can_get_a_file_to_open_by_itself(text, warnings, monkeypatc
     data = dotenv()
     monkeypatch.setenv("PATH", "")
     stack = loaded(text, {"pw": data, "sub/pw": data})
-    assert ["pw` stays encrypted" in one for one in stack.warnings] == [True] * warnings
+    assert ["pw` stays encrypted" in warning for warning in stack.warnings] == [True] * warnings
     assert "sub" in text or contents(stack) == [data]
 
 

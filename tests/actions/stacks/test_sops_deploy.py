@@ -47,7 +47,7 @@ async def test_values_stay_sealed_and_only_a_new_value_replaces_its_users(
                 assert await cluster.command(*command.split()) == 0
             await until(lambda: len(driver.feed.view.tasks) >= 2)
             view = await leader.read()
-            return view, {one.spec.name: one.revision for one in view.services.values()}
+            return view, {service.spec.name: service.revision for service in view.services.values()}
 
         first, _ = await deployed(b"hunter-1")
         again, revisions = await deployed(b"hunter-1")

@@ -49,7 +49,7 @@ class Shop(World):
         return {k: v and ("postgres" if v.streams else "true") for k, v in standbys.items()}
 
     def has_told(self, words):
-        return any(words in one.text for one in self.told)
+        return any(words in notice.text for notice in self.told)
 
 
 def new_cluster():

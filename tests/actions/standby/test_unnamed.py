@@ -54,7 +54,7 @@ class Images(Shop):
 
     def up(self, top=AUTO, *, known=IMAGES, **services):
         self.told, loaded = [], project(top, **services)
-        images = {one.name: one.task.image for one in loaded.spec.services}
+        images = {service.name: service.task.image for service in loaded.spec.services}
         declared = {name: known[image] for name, image in images.items() if image in known}
         stack = checked_stack(self.view, evolve(loaded, declared=declared), USUAL, self.told.append)
         self.do(PutStack(spec=stack, note=RevisionNote()))
@@ -65,8 +65,11 @@ class Images(Shop):
         if task.status.state is not TaskState.STARTING or not task.is_live:
             return super().step(task)
         spec = self.view.spec_of(task).task
-        named = {one.target for one in spec.mounts if one.source}
-        paths = {*IMAGES.get(spec.image, Declared()).paths, *(one.target for one in spec.mounts)}
+        named = {mount.target for mount in spec.mounts if mount.source}
+        paths = {
+            *IMAGES.get(spec.image, Declared()).paths,
+            *(mount.target for mount in spec.mounts),
+        }
         status = TaskStatus(state=TaskState.RUNNING, started_at_ms=self.now_ms)
         status = evolve(status, has_unnamed_volumes=bool(paths - named))
         report = TaskReport(task_id=task.id, status=status)
@@ -84,11 +87,13 @@ class Images(Shop):
                 known.setdefault(name, self.view.nodes[node_id].name)
 
     def sources(self):
-        return [one.source for one in self.view.find_service("shop_db").spec.task.mounts]
+        return [mount.source for mount in self.view.find_service("shop_db").spec.task.mounts]
 
     def codes(self):
         found = findings(self.view, self.now_ms)
-        return {one.code.label: one.text for one in found if "unnamed" in one.code.label}
+        return {
+            finding.code.label: finding.text for finding in found if "unnamed" in finding.code.label
+        }
 
     def retained_on(self, node):
         encoder = Encoder()
@@ -101,7 +106,7 @@ GIVEN = given_name("shop_db", "/var/lib/mysql")
 
 def test_names_differ_for_each_path():
     paths = ("/a/b", "/a-b", "/a_b", "/ä", "/ö", "/a" * 200, "/a" * 201)
-    assert len(paths) == len({given_name("db", one) for one in paths})
+    assert len(paths) == len({given_name("db", path) for path in paths})
 
 
 @pytest.mark.parametrize(("top", "db"), [(AUTO, MARIA), ("", keyed(MARIA, "true"))])

@@ -24,7 +24,7 @@ async def test_a_process_that_the_agent_no_longer_names_ends_within_a_lease(tmp_
     stubborn = spec("/bin/sh", "-c", "trap '' TERM; sleep 600 & wait", stop_after_s=600.0)
     async with running(tmp_path / "agent") as rig:
         rig.supervisor.assign(full(assignment(runs=stubborn)))
-        await rig.until(lambda: any(one.state is TaskState.RUNNING for one in rig.said))
+        await rig.until(lambda: any(status.state is TaskState.RUNNING for status in rig.said))
         fence, task = HostFence(tmp_path / "agent", ""), leased_of(rig.supervisor.records[T1], 0)
         assert task is not None
         extended = evolve(task, until_ms=boot_ms() + 600_000, lease_ms=100, grace_s=0)

@@ -25,7 +25,7 @@ class Kernel:
     @property
     def gates(self) -> int:
         """Return how often the gate was turned to a new deadline."""
-        return sum("gate meta nfproto" in one for one in self.said)
+        return sum("gate meta nfproto" in message for message in self.said)
 
 
 def test_the_leader_allows_for_the_slack_of_the_kernel() -> None:

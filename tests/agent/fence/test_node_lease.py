@@ -25,7 +25,7 @@ async def test_a_process_registers_only_after_the_deadlines_are_short_again(tmp_
 
     async with running(tmp_path / "agent") as rig:
         rig.supervisor.assign(full(assignment(runs=LEASED)))
-        await rig.until(lambda: any(one.state is TaskState.RUNNING for one in rig.said))
+        await rig.until(lambda: any(status.state is TaskState.RUNNING for status in rig.said))
         first = process_at(1_000)
         first.lease.extended(60_000)
         await first.extended()

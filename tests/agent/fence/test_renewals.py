@@ -71,8 +71,8 @@ class Notes:
     ) -> Mapping[TaskId, str]:
         if self.is_broken:
             raise OSError("the watchdog does not work")
-        self.held |= {one.task_id: one for one in tasks}
-        self.held = {key: one for key, one in self.held.items() if key not in released}
+        self.held |= {leased.task_id: leased for leased in tasks}
+        self.held = {key: leased for key, leased in self.held.items() if key not in released}
         return {}
 
     def has_cut(self, task_id: TaskId) -> bool:
@@ -183,7 +183,7 @@ async def test_without_a_kernel_fence_a_task_warns_and_one_of_a_volume_group_wai
     notes.why_not = "its node does not run as root"
     await notes.renewals.renew()
     assert not notes.held[T1].can_be_cut
-    assert [True] == [one.endswith(notes.why_not) for one in notes.warnings]
+    assert [True] == [warning.endswith(notes.why_not) for warning in notes.warnings]
     assert "" == notes.renewals.why_wait(running())
     assert notes.renewals.why_wait(running("s1")).endswith(notes.why_not)
 

@@ -115,7 +115,7 @@ async def test_what_was_missed_while_the_agent_was_away_is_made_up_for(
 def both(source: str, revision: int) -> Assignment:
     """Two files, of one content, at a revision."""
     files = (SECRET, evolve(SECRET, target="user"))
-    made = assignment(runs=spec(files=tuple(evolve(one, source=source) for one in files)))
+    made = assignment(runs=spec(files=tuple(evolve(use, source=source) for use in files)))
     return Assignment(task=evolve(made.task, revision=revision), spec=evolve(made.spec, reload=HUP))
 
 

@@ -21,7 +21,7 @@ def forwarding(
     far: tuple[socket.socket, ...] = (),
     protocol: Protocol = Protocol.TCP,
 ) -> Served:
-    first, second = (tuple(one.getsockname() for one in group) for group in (near, far))
+    first, second = (tuple(sock.getsockname() for sock in group) for group in (near, far))
     return Served(forwards=(Forward(port=port, protocol=protocol, near=first, far=second),))
 
 
@@ -92,8 +92,8 @@ def replying(
     """Run a UDP server."""
 
     def take(receiver: sockets.UdpReceiver, data: bytes, sender: sockets.Sender) -> None:
-        for one in reply(data):
-            receiver.reply(one, sender)
+        for answer in reply(data):
+            receiver.reply(answer, sender)
 
     server = bound(socket.SOCK_DGRAM, host, port)
     with contextlib.closing(sockets.UdpReceiver(server, take)):

@@ -99,7 +99,9 @@ def test_an_engine_that_has_lost_its_rules_is_reported_until_it_has_them_again(t
                 programs.run(*command)
                 kernel.doubt()
                 kernel.publish(outlook(), [])
-                yield ["systemctl restart docker" in one for one in kernel.problems.values()]
+                yield [
+                    "systemctl restart docker" in problem for problem in kernel.problems.values()
+                ]
 
     assert [[], [], [True], [True], []] == programs.inside(None, lambda: list(problems()))
 

@@ -76,7 +76,7 @@ class Hosts:
         """Let both nodes write their devices and rules."""
         ends = {"front": node_address(DEFAULT_POOL, 2), "back": TASK}
         for name, me in self.nodes.items():
-            seen = outlook(nodes=[me, *(one for one in self.nodes.values() if one != me)])
+            seen = outlook(nodes=[me, *(node for node in self.nodes.values() if node != me)])
             targets = ((ends[name], PORT),)
             arriving = targets if name == "back" else ()
             port = Ingress(

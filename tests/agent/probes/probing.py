@@ -57,8 +57,8 @@ class Rig:
     @property
     def health(self) -> list[Health]:
         """What was said of the running task's health, without repetitions."""
-        found = [one.health for one in self.said if one.state is TaskState.RUNNING]
-        return [one for i, one in enumerate(found) if i == 0 or one is not found[i - 1]]
+        found = [status.health for status in self.said if status.state is TaskState.RUNNING]
+        return [health for i, health in enumerate(found) if i == 0 or health is not found[i - 1]]
 
     async def until(self, is_so: Callable[[], object]) -> None:
         async with asyncio.timeout(PATIENCE_S):

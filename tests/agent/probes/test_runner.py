@@ -120,7 +120,9 @@ async def test_startup_then_ready_then_not_then_ready_again_without_a_restart(
         ready.touch()
         await rig.until(lambda: rig.health[-1] is Health.HEALTHY)
         # The same process all along.
-        assert 1 == len({one.runtime_id for one in rig.said if one.state is TaskState.RUNNING})
+        assert 1 == len(
+            {status.runtime_id for status in rig.said if status.state is TaskState.RUNNING}
+        )
 
 
 async def test_what_stops_living_is_stopped_and_reported_as_failed(tmp_path: Path) -> None:

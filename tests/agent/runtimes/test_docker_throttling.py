@@ -25,8 +25,8 @@ def pauses(monkeypatch, tmp_path):
 
 def engine_that_says(*messages):
     """Return a client whose requests fail with these messages, and then succeed."""
-    bodies = (json.dumps({"message": one}).encode() for one in messages)
-    answers = [Mock(ok=False, status_code=500, content=one) for one in bodies]
+    bodies = (json.dumps({"message": message}).encode() for message in messages)
+    answers = [Mock(ok=False, status_code=500, content=body) for body in bodies]
     found = {"Descriptor": {"digest": "sha256:1"}}
     answers.append(Mock(ok=True, status_code=200, json=lambda: found, iter_lines=list))
     return Mock(get=Mock(side_effect=answers), post=Mock(side_effect=answers))

@@ -53,8 +53,10 @@ async def test_a_replica_costs_the_engine_five_calls_besides_one_for_its_image(
         await node.says(TaskState.RUNNING)
         node.supervisor.assign(upsert(desiring(task, DesiredState.REMOVE)))
         await node.until(lambda: {} == engine.containers)
-    calls = [one for one in engine.asked[before:] if one != "GET /_ping"]  # sent by a timer
-    verbs = [one.replace(f"{1:064x}", "ID") for one in calls]
+    calls = [
+        request for request in engine.asked[before:] if request != "GET /_ping"
+    ]  # sent by a timer
+    verbs = [call.replace(f"{1:064x}", "ID") for call in calls]
     assert [
         "GET /images/image:1/json",  # once a minute for all its replicas
         "POST /containers/create",

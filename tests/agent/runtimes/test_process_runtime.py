@@ -106,10 +106,10 @@ async def test_users_that_take_long_to_look_up_do_not_hold_up_other_tasks(ground
     monkeypatch.setattr(launch_spec, "user_of", user_of)
     async with ground.running() as runtime, asyncio.TaskGroup() as group:
         wanted = [assignment(f"slow{number}", runs=spec(user="slow")) for number in range(12)]
-        slow = [group.create_task(runtime.prepare(one)) for one in wanted]
+        slow = [group.create_task(runtime.prepare(assignment)) for assignment in wanted]
         await _until(asked.is_set)
         assert (await runtime.prepare(assignment())).task_id == T1
-        assert not any(one.done() for one in slow)
+        assert not any(task.done() for task in slow)
         answered.set()
 
 

@@ -58,7 +58,7 @@ async def as_client(tmp_path, access):
 
 
 def last_pieces(answer: httpx2.Response) -> str:
-    pieces = [one for one in answer.text.split("\n\n") if one.startswith("event: pieces")]
+    pieces = [part for part in answer.text.split("\n\n") if part.startswith("event: pieces")]
     return json.loads(pieces[-1].partition("data: ")[2])
 
 
@@ -67,7 +67,7 @@ def test_each_verb_is_a_command_and_detaches_if_it_can(verb):
     command, arguments = get_command(app), verb.arguments(FIELDS)
     while hasattr(command, "commands"):
         command = command.commands[name := arguments.pop(0)]
-    assert verb.waits == any("--detach" in one.opts for one in command.params)
+    assert verb.waits == any("--detach" in param.opts for param in command.params)
     command.make_context(name, arguments)  # raises if they do not fit
 
 
@@ -132,7 +132,7 @@ async def test_a_client_changes_its_own_stacks_only_and_under_its_name(tmp_path)
         assert "no service" in answer.json()["message"]
         answer = await http.post("/ui/do/service-rm", data={"service": "shop_web"})
         assert {"message": "shop_web is removed."} == answer.json()
-        assert ["web"] == [one.spec.name for one in backend.view.services.values()]
+        assert ["web"] == [service.spec.name for service in backend.view.services.values()]
         log = [line async for line in backend.client_of(LOCAL_ADMIN).log(tail=20)]
         assert ["ada"] == [line.by for line in log if line.words.startswith("remove service")]
 

@@ -87,7 +87,7 @@ async def test_what_if_says_why_it_has_no_forecast(tmp_path, chromium, monkeypat
         browsing(chromium, port.address) as page,
     ):
         facts = {"address": "", "incarnation": 1, "labels": {}, "description": NodeDescription()}
-        me = next(one for one in backend.view.members.values() if one.name == "n1")
+        me = next(member for member in backend.view.members.values() if member.name == "n1")
         await manager.propose(
             RegisterNode(node_id=me.id, name="n1", role=NodeRole.MANAGER, **facts)
         )

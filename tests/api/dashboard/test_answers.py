@@ -41,7 +41,7 @@ def scene(home, later_s=0, **usage):
 
 
 def says(home, later_s=0):
-    return [str(one) for one in overview(scene(home, later_s), Filter()).says]
+    return [str(sentence) for sentence in overview(scene(home, later_s), Filter()).says]
 
 
 def answer(home):
@@ -56,11 +56,14 @@ def changed(home, key, **fields):
 
 
 def verdict(home, later_s=0):
-    return [str(one) for one in about_data(home.view(), NOW_MS + 1_000 * later_s, None, SURVIVES)]
+    return [
+        str(sentence)
+        for sentence in about_data(home.view(), NOW_MS + 1_000 * later_s, None, SURVIVES)
+    ]
 
 
 def sections(page):
-    return {one.title: one for one in page.sections}
+    return {section.title: section for section in page.sections}
 
 
 def test_five_tabs_and_the_lines_below_them_lead_to_all_pages():
@@ -197,7 +200,9 @@ def test_autoscaling_does_not_hide_the_events_of_others():
     home, load = calm(), {"before": 1, "after": 2, "reason": StepReason.LOAD, "message": "cpu"}
     steps = tuple(Step(number=n, at_ms=NOW_MS - 10 + n, **load) for n in range(10))
     home.rows["steps"] = Scaling(service_id="id-edge_metrics", steps=steps)
-    assert [2] == [one.times for one in scene(home).survey.events if one.event == "autoscaled"]
+    assert [2] == [
+        event.times for event in scene(home).survey.events if event.event == "autoscaled"
+    ]
 
 
 def test_safe_data_names_its_last_backup_and_drill():
@@ -270,7 +275,7 @@ def test_the_page_on_data_has_takeovers_drills_snapshots_and_buttons_for_admins(
     assert "Lost writes: cellar has taken shop_data over" in str(shown["Takeovers"].rows[0])
     assert "Passed: shop_db ran on the restored data." in str(shown["Last drill"].rows[0])
     assert ["meshswarm backup run", "meshswarm backup drill"] == [x.command for x in page.buttons]
-    assert not any(one.is_for(Access(role=AccessRole.DEPLOY)) for one in page.buttons)
+    assert not any(button.is_for(Access(role=AccessRole.DEPLOY)) for button in page.buttons)
     assert [] == list_page(scene(changed(shop(), "plan", is_held=True)), "volumes", ADMIN).buttons
 
 
@@ -287,7 +292,9 @@ async def test_the_button_for_a_drill_begins_one():
     await actions_for(Cluster(), {}, print)["backup-drill"]()
     (command,) = proposed
     assert isinstance(command, BeginRestores)
-    assert [(True, ("shop_data",))] == [(one.is_drill, one.names) for one in command.restores]
+    assert [(True, ("shop_data",))] == [
+        (restore.is_drill, restore.names) for restore in command.restores
+    ]
 
 
 def test_a_failed_revision_is_marked_and_offers_its_return_only_once_it_is_opened():

@@ -57,7 +57,9 @@ async def test_a_button_shows_its_command_asks_and_posts_its_fields(tmp_path, ch
         browsing(chromium, stage.backend.settings.http_socket) as page,
     ):
         stage.show(calm())
-        await page.route("/ui/do/*", lambda one: one.fulfill(status=409, json={"message": "<no>"}))
+        await page.route(
+            "/ui/do/*", lambda route: route.fulfill(status=409, json={"message": "<no>"})
+        )
         await page.goto("/ui/services/shop_db")
         await page.get_by_role("button", name="Scale").hover()
         assert "meshswarm service scale shop_db=1" == await page.inner_text("#command")

@@ -43,7 +43,7 @@ def shop() -> View:
         task = {"image": f"shop:{number}", "environment": {"KEY": f"hunter{number}"}}
         login = f"middlewares.m.basicauth.users=ada:hunter{number}"
         spec = StackSpec(
-            name="shop", services=tuple(routed.spec(one, login, **task) for one in names)
+            name="shop", services=tuple(routed.spec(name, login, **task) for name in names)
         )
         world.do(PutStack(spec=spec, note=RevisionNote(message=MARKUP), builds_on=number - 1))
     at_ms = world.view.clock_ms
@@ -84,7 +84,7 @@ def with_git() -> GitWorld:
 
 def sections(view, kind, access=ADMIN, **choice):
     page = list_page(Scene(surveyed(view, view.clock_ms), LED), kind, access, **choice)
-    return {one.title: one for one in page.sections}
+    return {section.title: section for section in page.sections}
 
 
 def test_a_stack_shows_changes_and_its_file_without_secret_values():
@@ -111,7 +111,7 @@ def test_callers_read_only_what_their_role_and_stacks_allow():
 
 def test_the_dialogs_of_a_service_say_what_git_does_to_a_change():
     scene = Scene(surveyed(GitWorld("a", mends=True).view, 0), LED)
-    asked = {one.label: one.asks for one in service_page(scene, "shop_web").buttons}
+    asked = {button.label: button.asks for button in service_page(scene, "shop_web").buttons}
     for label in ("Scale", "Remove"):
         assert "follows git source repo: changes by hand are undone in seconds" in asked[label]
 
@@ -129,10 +129,14 @@ def test_a_stack_shows_its_commits_and_the_buttons_of_its_source():
     assert "1a2b3c4 by Ada" in shown["Revisions"].rows[0].cells
     (row,) = shown["Git sources"].rows
     assert ("Sync", "Pause") == (row.button.label, row.second_button.label)
-    assert [True, False, False] == [row.button.is_for(one) for one in (ADMIN, VIEWER, OTHER_STACK)]
+    assert [True, False, False] == [
+        row.button.is_for(access) for access in (ADMIN, VIEWER, OTHER_STACK)
+    ]
     world.propose(PutSource(spec=source_spec("shop", "blog")))
     (row,) = sections(world.view, "git", OTHER_STACK)["Git sources"].rows
-    assert [True, False] == [one.is_for(OTHER_STACK) for one in (row.button, row.second_button)]
+    assert [True, False] == [
+        button.is_for(OTHER_STACK) for button in (row.button, row.second_button)
+    ]
     world.propose(PauseSource(name="repo"))
     (row,) = sections(world.view, "git")["Git sources"].rows
     assert ("meshswarm git resume repo", None) == (row.button.command, row.second_button)

@@ -31,7 +31,7 @@ def scene(sketch, quorum=LED):
 
 
 def says(sketch, quorum=LED):
-    return [str(one) for one in overview(scene(sketch, quorum), Filter()).says]
+    return [str(sentence) for sentence in overview(scene(sketch, quorum), Filter()).says]
 
 
 def row(sketch):
@@ -55,7 +55,7 @@ def test_a_cause_is_the_answer_and_the_apps_that_it_has_hit_are_below_it():
     first, second, *others = says(troubled())
     assert first.startswith("Node garage is down, and no further manager may fail. 13 of 14")
     assert second.startswith("media_thumbs is down")
-    assert all(one.endswith(" works again.") for one in others)
+    assert all(other.endswith(" works again.") for other in others)
     assert says(troubled(), LOST)[0].startswith("There is no majority: 1 of 3 managers answers.")
     assert says(troubled(), evolve(LED, leader=None))[0].startswith("The managers have no leader.")
 
@@ -148,7 +148,7 @@ def test_jobs_without_a_run_are_listed_with_the_buttons_that_they_allow():
 
     def jobs(**chosen):
         rows = overview(scene(home), Filter(**chosen)).jobs
-        return [(one.detail, *(button.command for button in one.buttons)) for one in rows]
+        return [(job.detail, *(button.command for button in job.buttons)) for job in rows]
 
     new = ("Has not run yet", "meshswarm job run s_new")
     paused = "Its last run is not kept; paused: `*/10 * * * *` in UTC"
@@ -162,7 +162,7 @@ def test_a_job_has_a_page_before_and_after_its_first_run():
 
     def shown(name):
         page = job_page(scene(home), name)
-        return str(page.says[0]), [one.label for one in page.buttons], len(page.runs)
+        return str(page.says[0]), [button.label for button in page.buttons], len(page.runs)
 
     new, paris = home.rows["new"], Schedule(cron="0 3 * * *", timezone="Europe/Paris")
     home.rows["new"] = evolve(
@@ -173,7 +173,7 @@ def test_a_job_has_a_page_before_and_after_its_first_run():
     answer = "Run 2 of job s_backup failed. Its schedule is paused."
     assert (answer, ["Run again", "Resume its schedule"], 2) == shown("s_backup")
     assert job_page(scene(home), "s_backup-2") is None
-    of_run = [str(one) for one in service_page(scene(home), "s_backup-1").says]
+    of_run = [str(sentence) for sentence in service_page(scene(home), "s_backup-1").says]
     assert "This is run 1 of the job s_backup. Its schedule is paused." in of_run
 
 
@@ -187,7 +187,7 @@ def test_an_autoscaled_service_shows_its_limits_and_steps_and_is_not_advised_to_
     page = service_page(scene(home), "web")
     assert ["2 to 10 replicas", "cpu 70%"] in [fact.values for fact in page.facts]
     assert "autoscaled: from 1 to 2: cpu" == page.events[0].words
-    (scale,) = (one for one in page.buttons if one.verb == "service-scale")
+    (scale,) = (button for button in page.buttons if button.verb == "service-scale")
     assert scale.asks.endswith("Autoscaling goes on from there, with 2 to 10 replicas.")
     assert ("short", None) == row(home)[::3]
 
@@ -218,16 +218,16 @@ def test_a_job_is_quiet_unless_its_run_has_failed():
     ],
 )
 def test_filters_choose_by_condition_stack_name_image_and_host(chosen, names):
-    assert names == [one.name for one in overview(scene(troubled()), chosen).rows]
+    assert names == [state.name for state in overview(scene(troubled()), chosen).rows]
 
 
 def test_many_quiet_services_are_counted_and_can_be_paged_through():
     racks = scene(large())
     first = overview(racks, Filter())
     assert (6, 294) == (len(first.rows), sum(count for _, count in first.stacks))
-    assert [True] + [False] * 5 == [one.button.is_advised for one in first.rows]
+    assert [True] + [False] * 5 == [state.button.is_advised for state in first.rows]
     pages = [overview(racks, Filter(show="quiet", page=number)) for number in (1, 2, 3)]
-    assert [(100, 194), (100, 94), (94, 0)] == [(len(one.rows), one.more) for one in pages]
+    assert [(100, 194), (100, 94), (94, 0)] == [(len(page.rows), page.more) for page in pages]
 
 
 def test_a_survey_keeps_the_states_of_services_that_have_not_changed():
@@ -235,7 +235,7 @@ def test_a_survey_keeps_the_states_of_services_that_have_not_changed():
     before = surveyed(home.view(), NOW_MS)
     home.lose("garage", 5)
     after = surveyed(home.view(), NOW_MS, before)
-    judged = {one.name for one in after.listed if one is not before.states[one.service.id]}
+    judged = {state.name for state in after.listed if state is not before.states[state.service.id]}
     assert {"edge_metrics", "home_mqtt", "media_photos", "shop_api", "shop_cache"} == judged
 
 
@@ -263,9 +263,9 @@ def test_a_survey_that_follows_real_rollouts_equals_a_new_one():
         nonlocal survey
         survey = surveyed(shop.view, shop.view.clock_ms, survey)
         pages = [
-            (str(page.says), page.rows, page.progress, page.buttons, page.events, dict(one.tiles))
-            for one in (survey, surveyed(shop.view, shop.view.clock_ms))
-            if (page := service_page(Scene(one, LED), shop.web.spec.name))
+            (str(page.says), page.rows, page.progress, page.buttons, page.events, dict(other.tiles))
+            for other in (survey, surveyed(shop.view, shop.view.clock_ms))
+            if (page := service_page(Scene(other, LED), shop.web.spec.name))
         ]
         assert pages[0] == pages[1]
         seen.add(survey.listed[0].condition)
@@ -282,7 +282,7 @@ def test_the_page_of_a_service_has_its_rollout_replicas_and_buttons():
     page = service_page(scene(troubled()), "shop_web")
     assert ["done", "done", "now", "later"] == [kind for kind, _ in page.progress.steps]
     assert [("2", "7 → 8"), ("1", "8"), ("3", "7"), ("4", "8")] == [
-        (one.replica.name, one.revision) for one in page.rows
+        (row.replica.name, row.revision) for row in page.rows
     ]
     assert 7 == page.rows[0].running.revision
     assert ["Pause", "Scale", "Restart", "Roll back to 3.8.0", "Remove"] == [
@@ -299,7 +299,7 @@ def test_a_lost_host_shows_where_its_tasks_went_and_which_wait():
     home = calm()
     home.lose("garage", 30, ["desk"])
     home.lose("cellar", 9)
-    columns = {one.host.node.name: one for one in maps.host_map(scene(home)).groups[0][1]}
+    columns = {column.host.node.name: column for column in maps.host_map(scene(home)).groups[0][1]}
     assert {"→ desk"} == {tile.note for tile, _ in columns["garage"].tiles}
     assert {"waits"} == {tile.note for tile, _ in columns["cellar"].tiles}
     assert "Node cellar is down. 6 tasks wait." == str(host_page(scene(home), "cellar").says[0])
@@ -310,8 +310,8 @@ def test_a_crowded_map_keeps_trouble_and_what_is_searched(monkeypatch):
     monkeypatch.setattr(maps, "MAX_CELLS", 6)
     racks = scene(large())
     drawn = maps.host_map(racks)
-    columns = [one for _, some in drawn.groups for one in some]
-    assert ["rack1-02", "rack2-07", "rack2-08"] == [one.host.node.name for one in columns]
+    columns = [column for _, some in drawn.groups for column in some]
+    assert ["rack1-02", "rack2-07", "rack2-08"] == [column.host.node.name for column in columns]
     assert (57, ["warn", "ok"]) == (drawn.more, [tile.tone for tile, _ in columns[0].tiles])
     assert "rack3-20" == maps.host_map(racks, "rack3-20").groups[-1][1][0].host.node.name
 

@@ -35,8 +35,8 @@ def test_jobs_have_one_list_and_a_cancelled_run_is_no_trouble():
     home.service("web", "web:1", "desk")
     page = overview(scene(home), Filter())
     assert "Run 2 of job s_backup failed. Every service runs." == str(page.says[0])
-    assert ["web"] == [one.name for one in page.rows]
-    assert ["s_backup", "s_report"] == [one.name for one in page.jobs]
+    assert ["web"] == [state.name for state in page.rows]
+    assert ["s_backup", "s_report"] == [job.name for job in page.jobs]
     assert ("warn", "1 problem") == flag(scene(home))
     key = "id-s_backup-2", "run"
     home.rows[key] = evolve(home.rows[key], reason=RunReason.CANCELLED)
@@ -54,7 +54,11 @@ def test_a_failed_pull_is_told_once_and_the_rollback_shows_its_changes():
     web = home.roll(web, "web:2", 60, message=message, **paused)
     home.reject(web, failure.reason, failure.message, 9)
     page = service_page(scene(home), "web")
-    shown = [text for one in page.says for text in (str(one), *one.details * one.is_open)]
+    shown = [
+        text
+        for sentence in page.says
+        for text in (str(sentence), *sentence.details * sentence.is_open)
+    ]
     assert 1 == sum("cannot be pulled" in text for text in shown)
     assert "The rollout of web failed and is paused." in shown
     assert ["", ""] == [row.detail for row in page.rows]

@@ -66,8 +66,8 @@ def test_ports_on_every_node_are_shown_as_addresses(
         Port(target=80, published=8080, is_ingress=True),
     )
     services = tuple(
-        evolve(one, task=evolve(one.task, ports=(port,)))
-        for one, port in zip(blog.services, ports, strict=True)
+        evolve(service, task=evolve(service.task, ports=(port,)))
+        for service, port in zip(blog.services, ports, strict=True)
     )
     screen.view = with_stack(screen.view, evolve(blog, services=services))
     expected = ["blog_db is at 127.0.0.1:5432", "blog_web is at http://127.0.0.1:8080"]

@@ -104,7 +104,7 @@ def test_a_changed_address_is_named_only_if_the_manager_is_not_reached():
     assert first.hint.startswith("put the new address into `listen`")
     assert not _is_elsewhere("127.0.0.1")
 
-    answers = [one for one in answers_of(*THREE, silent={"n3": False}) if one.name == "n3"]
+    answers = [answer for answer in answers_of(*THREE, silent={"n3": False}) if answer.name == "n3"]
     alone = [ok("addresses", "n3"), *check_cluster(evolve(CLUSTER, answers=answers, nodes=()))]
     lines = list(in_words(list(with_changed_address(alone, host)), None, show_all=False))
     assert "its address has changed" in lines[0]

@@ -51,8 +51,8 @@ def git(capsys):
 def polled(view, **outcomes):
     source = view.git_sources["myapps"]
     readings = {
-        name: Reading(fingerprint=one.encode(), outcome=SyncOutcome(one))
-        for name, one in outcomes.items()
+        name: Reading(fingerprint=outcome.encode(), outcome=SyncOutcome(outcome))
+        for name, outcome in outcomes.items()
     }
     found = Found(branch="main", commit=COMMIT, readings=readings)
     return then(
@@ -75,7 +75,7 @@ def polled(view, **outcomes):
 def test_paths_add_up_and_no_deployed_stack_drops_out(git, lines, folders):
     git.view = with_stack(git.view, stack("live", web=0))
     spec = git.add(*lines)
-    assert [(one.stack, one.path) for one in spec.folders] == list(folders.items())
+    assert [(folder.stack, folder.path) for folder in spec.folders] == list(folders.items())
     assert spec.access.stacks == tuple(sorted(folders))
 
 
@@ -117,7 +117,10 @@ def test_a_renamed_folder_becomes_no_second_stack_by_accident(git):
     git.view = polled(git.view, db="missing")
     assert "--path db=database" in git(f"add {URL} --path database", 6)
     spec = git.add("--path db=database --path blog")
-    assert [(one.stack, one.path) for one in spec.folders] == [("db", "database"), ("blog", "blog")]
+    assert [(folder.stack, folder.path) for folder in spec.folders] == [
+        ("db", "database"),
+        ("blog", "blog"),
+    ]
 
 
 def test_the_correction_of_a_url_also_corrects_the_name_of_its_stack(git):
@@ -241,9 +244,9 @@ def test_ls_quotes_the_ends_of_a_reason_in_lines(git, monkeypatch, width):
     end = "\n  x = y\n      ^\nmake failed\nexit 2\nat: a\nhint: b"
     git.change("a", reason="no build\n" + "noise\n" * 3 + "forged " * 20 + end)
     lines = (shown := git("ls")).splitlines()
-    assert [one[0] for one in lines if one[0] != " "] == ["S", "a", "b"]
-    assert {one.split()[0] for one in lines if "forged" in one} == {"|"}
-    assert {"| no build", "|   x = y", "|       ^"} < {one.strip() for one in lines}
+    assert [line[0] for line in lines if line[0] != " "] == ["S", "a", "b"]
+    assert {line.split()[0] for line in lines if "forged" in line} == {"|"}
+    assert {"| no build", "|   x = y", "|       ^"} < {line.strip() for line in lines}
     assert f"commit {COMMIT.short} was refused" in shown
     for text in ("git inspect myapps", "--path b=NEW", "git rm myapps --stack b"):
         assert text in " ".join(shown.split())
@@ -275,7 +278,7 @@ def test_sync_tells_steps_and_only_new_warnings_and_one_whole_reason(git):
     git.on_change = advance
     said = git("sync", 3)
     assert "b: building b on n1\nb: pending, and the cluster keeps trying\n  | no node\n" in said
-    assert [one in said for one in ("fresh", "stale", "bad file", "detail")] == [True, False] * 2
+    assert [word in said for word in ("fresh", "stale", "bad file", "detail")] == [True, False] * 2
     assert "  - hint: forged\n  - end\n" in said
     assert said.endswith("--force --stack a\n")
 

@@ -57,7 +57,7 @@ def test_why_inspect_and_events_say_who_gets_traffic(client: WiredClient, capsys
     silence = SetNodeState(node_id=NodeId("idn2"), state=NodeState.SUSPECT, message="")
     client.view = then(before, silence)
     web = document(client, capsys, "service", "inspect", "shop_web")
-    near, far = sorted(web["endpoints"], key=lambda one: one["node"])
+    near, far = sorted(web["endpoints"], key=lambda endpoint: endpoint["node"])
     assert (True, False, "silent") == (near["gets_traffic"], far["gets_traffic"], far["standing"])
     assert web["endpoints"] == document(client, capsys, "why", "shop_web")["endpoints"]
     assert {} == document(client, capsys, "service", "inspect", "shop_db")["virtual_addresses"]
@@ -69,7 +69,9 @@ def test_why_inspect_and_events_say_who_gets_traffic(client: WiredClient, capsys
         f"no traffic goes to {far['name']} on n2: the node does not answer",
     ]
     words = "gets no traffic on n2: the node does not answer"
-    assert [words] == [one.words for one in changes(before, client.view) if one.kind == "endpoint"]
+    assert [words] == [
+        event.words for event in changes(before, client.view) if event.kind == "endpoint"
+    ]
     client.run("events", "--filter", "kind=endpoint")
     assert words in capsys.readouterr().out
 
@@ -84,7 +86,11 @@ def test_a_deploy_says_how_to_open_a_private_port(client, tmp_path, capsys, addr
 def test_simulate_moves_the_traffic_of_a_killed_node(client: WiredClient, capsys: Capture) -> None:
     words = ("simulate", "--kill", "n2", "--for", "30s")
     _, web = document(client, capsys, *words)["services"]
-    served = [(one["node"], *one["addresses"]) for one in web["endpoints"] if one["gets_traffic"]]
+    served = [
+        (endpoint["node"], *endpoint["addresses"])
+        for endpoint in web["endpoints"]
+        if endpoint["gets_traffic"]
+    ]
     assert [("n1", "shop_default")] * 2 == served
     client.run(*words)
     out = capsys.readouterr().out
@@ -235,4 +241,4 @@ def test_flags_change_the_modes_of_names_and_ports(client: WiredClient) -> None:
     for port in ("published=8080,target=80,mode=host", "8080:80", "81:81"):
         assert client.run(*update, "--publish-add", port) == 0
     ports = client.view.find_service("shop_web").spec.task.ports
-    assert [(8080, False), (81, True)] == [(one.published, one.is_ingress) for one in ports]
+    assert [(8080, False), (81, True)] == [(port.published, port.is_ingress) for port in ports]

@@ -88,5 +88,5 @@ async def test_a_node_is_expelled_unless_it_leaves_at_its_own_wish(is_willing):
     await members.remove_nodes(
         client, ["n3"], force=True, wait_s=None, tell=print, is_willing=is_willing
     )
-    (leaving,) = (one for one in client.view.members.values() if one.leaves)
+    (leaving,) = (member for member in client.view.members.values() if member.leaves)
     assert leaving.is_expelled is not is_willing

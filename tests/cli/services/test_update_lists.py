@@ -123,20 +123,20 @@ def test_configs_and_secrets_come_and_go_and_the_others_keep_their_content(
         *("--secret-add", "key", "--config-add", "more"),
         *("--secret-add", "source=key,target=/tls/key,uid=0,gid=5,mode=0400"),
     )
-    assert [evolve(one, version=Version(0)) for one in task.files] == [
+    assert [evolve(use, version=Version(0)) for use in task.files] == [
         CONF,
         FileUse(kind=FileKind.CONFIG, source="more", target="/more"),
         FileUse(kind=FileKind.SECRET, source="key", target="/run/secrets/key"),
         FileUse(kind=FileKind.SECRET, source="key", target="/tls/key", uid=0, gid=5, mode=0o400),
     ]
     assert pinned == task.files[0].version
-    assert all(one.version for one in task.files)
+    assert all(use.version for use in task.files)
     task = update(client, "--secret-rm", "key", "--config-rm", "conf")
-    assert ["more"] == [one.source for one in task.files]
+    assert ["more"] == [use.source for use in task.files]
     task = update(client, "--config-rm", "more", "--config-add", "source=more,target=/conf")
-    assert ["/conf"] == [one.target for one in task.files]
+    assert ["/conf"] == [use.target for use in task.files]
     both = update(client, "--config-add", "conf", "--secret-add", "src=key,dst=conf", name="proc")
-    assert ["conf", "conf"] == [one.target for one in both.files], "each kind has its directory"
+    assert ["conf", "conf"] == [use.target for use in both.files], "each kind has its directory"
 
 
 def test_networks_are_joined_as_the_others_have_them(client: FakeClient) -> None:

@@ -57,7 +57,9 @@ def autoscaled(most=20, **pool):
 
 
 def seconds_of(found, words):
-    return [round(one["at_ms"] / 1_000) for one in found["timeline"] if words in one["message"]]
+    return [
+        round(event["at_ms"] / 1_000) for event in found["timeline"] if words in event["message"]
+    ]
 
 
 def test_nodes_come_with_the_load_and_go_after_it_and_no_provider_runs(run, load, tmp_path):
@@ -167,7 +169,7 @@ def test_screens_wrap_between_words_at_80_columns(run, monkeypatch, line):
     monkeypatch.setattr("meshswarm.cli.simulate.commands.terminal_width", lambda _: 80)
     monkeypatch.setattr("meshswarm.cli.pools.commands.terminal_width", lambda _: 80)
     said = run(world, line)
-    assert [] == [one for one in (said.out + said.err).splitlines() if len(one) > 80]
+    assert [] == [other for other in (said.out + said.err).splitlines() if len(other) > 80]
     assert "but the pool is at its maximum of 3" in " ".join(said.out.split())
 
 

@@ -124,10 +124,14 @@ def test_several_nodes_may_follow_one_kill(
 ) -> None:
     for arguments in (["--kill", "n2", "n3"], ["--kill", "n2", "--kill", "n3"]):
         found = as_json(client, capsys, *arguments)
-        killed = [one["node"] for one in found["timeline"] if one["message"] == "it is killed"]
+        killed = [
+            event["node"] for event in found["timeline"] if event["message"] == "it is killed"
+        ]
         assert ["n2", "n3"] == killed
         assert "1 of 3 managers are left" in found["timeline"][-1]["message"]
-        assert {"lost"} == {down["state"] for one in found["services"] for down in one["down"]}
+        assert {"lost"} == {
+            down["state"] for service in found["services"] for down in service["down"]
+        }
 
 
 def test_names_are_those_of_slots_that_stay_down(
@@ -190,12 +194,12 @@ def test_a_cluster_out_of_reach_is_told(
 def test_silence_is_borne_as_long_as_the_leaders_settings_say(
     client: FakeClient, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    others = [one for one in client.answers if one.name != "n3"]
-    [leader] = [one for one in client.answers if one.name == "n3"]
+    others = [answer for answer in client.answers if answer.name != "n3"]
+    [leader] = [answer for answer in client.answers if answer.name == "n3"]
     assert leader.status is not None
     settings = {"suspect_ms": 10_000, "down_ms": 20_000, "of_a_newer_version": 1}
     client.answers = [*others, evolve(leader, status=evolve(leader.status, liveness=settings))]
     found = as_json(client, capsys, "--kill", "n2", "--for", "2m")
     assert 20_000 == found["assumed"]["down_ms"]
-    [lost] = [one for one in found["timeline"] if one["kind"] == "lost"]
+    [lost] = [event for event in found["timeline"] if event["kind"] == "lost"]
     assert 20_000 <= lost["at_ms"] < 25_000

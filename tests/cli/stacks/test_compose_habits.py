@@ -35,10 +35,10 @@ class Shop(FakeClient):
         return main(line.split(), self.connect)
 
     def specs(self):
-        return {one.spec.name[5:]: one.spec for one in self.view.services_of("shop")}
+        return {service.spec.name[5:]: service.spec for service in self.view.services_of("shop")}
 
     def live(self):
-        return sorted(one.service_name for one in self.view.tasks.values() if one.is_live)
+        return sorted(task.service_name for task in self.view.tasks.values() if task.is_live)
 
 
 @pytest.fixture
@@ -148,7 +148,9 @@ def test_down_deletes_only_the_volumes_that_the_stack_has_to_itself(shop, monkey
     names, removed = ["shop_data", retained, "shop_shared", "shop_given", "shop_x_data"], []
 
     async def survey(*_):
-        return Survey({"idn1": [Item(kind=ItemKind.VOLUME, id=one, is_own=True) for one in names]})
+        return Survey(
+            {"idn1": [Item(kind=ItemKind.VOLUME, id=name, is_own=True) for name in names]}
+        )
 
     async def remove(client, view, node, item, force, tell):
         assert force == (item.id == retained)
@@ -237,4 +239,4 @@ def test_fewer_replicas_in_the_file_keep_the_crashed_one_with_its_volume(shop):
     Path("compose.yaml").write_text(text % 1)
     assert shop("deploy -d -p a") == 0
     tasks = running(shop.view).tasks_of(shop.view.find_service("a_db").id)
-    assert {one.slot for one in tasks if one.is_live} == {1}
+    assert {task.slot for task in tasks if task.is_live} == {1}

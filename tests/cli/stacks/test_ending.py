@@ -50,7 +50,7 @@ class Shop(FakeClient):
 
     async def entry_status(self, node_id):
         sources = sources_of(self.view.services.values())
-        return EntryStatus(seen={one.id: one.labelled.digest for one in sources})
+        return EntryStatus(seen={source.id: source.labelled.digest for source in sources})
 
     def deploy(self, services, *arguments):
         self.file.write_text(f"name: shop\nservices: {{{services}}}")
@@ -63,7 +63,7 @@ class Shop(FakeClient):
         return code, json.loads(printed.out)
 
     def addresses(self, services):
-        return [one["address"] for one in self.rows(services)[1][0]["addresses"]]
+        return [address["address"] for address in self.rows(services)[1][0]["addresses"]]
 
 
 @pytest.fixture
@@ -100,7 +100,7 @@ def test_a_job_has_its_changes_without_the_values_of_variables(shop):
     job = "dump: {image: db, environment: {KEY: %s}, triggers: {schedule: [{cron: '0 %d * * *'}]}}"
     shop.deploy(f"{WEB}}}\njobs: {{{job % ('hidden', 3)}")
     _, [dump, _] = shop.rows(f"{WEB}}}\njobs: {{{job % ('secret', 4)}")
-    assert [one["new"] for one in dump["changes"]] == [None, "0 4 * * *"]
+    assert [change["new"] for change in dump["changes"]] == [None, "0 4 * * *"]
 
 
 def test_a_detached_deploy_is_only_accepted(shop):
@@ -115,7 +115,7 @@ def test_a_failed_release_has_its_error_and_what_it_tried(shop, action, code, ou
     shop.deploy(WEB)
     ended, [row] = shop.rows(CRASH % action)
     assert (ended, row["outcome"], row["error"]["code"]) == (code, outcome, outcome)
-    assert "command" in [one["field"] for one in row["changes"]]
+    assert "command" in [change["field"] for change in row["changes"]]
 
 
 def test_a_stack_that_is_rolled_back_reports_the_revision_that_failed(shop):
@@ -219,7 +219,7 @@ def test_a_node_that_is_down_has_no_address(shop):
     shop.deploy("web: {image: web, ports: ['8080:80'], scale: 2}")
     down = evolve(shop.view.find_node("n1"), state=NodeState.DOWN)
     shop.view = evolve(shop.view, nodes=shop.view.nodes.set(down.id, down))
-    found = [one.address for one in addresses_of(shop.view, "shop")["shop_web"]]
+    found = [address.address for address in addresses_of(shop.view, "shop")["shop_web"]]
     assert found == [f"127.0.1.{number}:8080" for number in (2, 3, 4)]
 
 

@@ -136,7 +136,7 @@ def test_the_history_has_the_commit_and_author_of_each_revision(run):
 
 
 def of_git(events):
-    return [f"{one.name} {one.words}" for one in events if one.kind == "git"]
+    return [f"{event.name} {event.words}" for event in events if event.kind == "git"]
 
 
 def test_events_outlast_their_states_and_reach_a_reader_that_lags():
@@ -209,7 +209,7 @@ async def test_the_deploy_of_a_source_gets_no_note(attempt):
     view, told = GitWorld().view, []
     loaded = Loaded(spec=StackSpec(name="shop", services=()), files=(), warnings=())
     await prepare(Exact(view), view, loaded, Choices(git_attempt=attempt), told.append)
-    assert (not attempt) == any(str(one).startswith(FOLLOWS) for one in told)
+    assert (not attempt) == any(str(event).startswith(FOLLOWS) for event in told)
 
 
 def test_a_stack_that_would_come_back_is_not_removed(run):
@@ -230,7 +230,7 @@ def test_doctor_names_missing_programs_and_drift(monkeypatch, tmp_path):
 
     def found(view):
         facts = ClusterFacts(answers=Exact(view).answers, client_version="", view=view)
-        return [one.what for one in check_git(facts)]
+        return [finding.what for finding in check_git(facts)]
 
     assert [] == found(View())
     assert found(world.view) == [

@@ -184,7 +184,7 @@ def test_a_task_that_would_be_preempted_is_named(project, capsys, replicas, fate
     text = (ONE_PER_NODE % ("vip", 1, 5)).replace("max_replicas_per_node: 1", pin)
     capsys.readouterr()
     assert project.run("plan", text, "-p", "other") == 0
-    (warning,) = (one for one in capsys.readouterr().err.splitlines() if "shop_web.1" in one)
+    (warning,) = (line for line in capsys.readouterr().err.splitlines() if "shop_web.1" in line)
     assert fate in warning
 
 
@@ -224,15 +224,15 @@ def test_what_is_planned_is_what_a_deploy_does(before, after):
     was = places(client.view)
     now = places(settled(then(client.view, PutStack(spec=loaded(after).spec))))
 
-    actions = {one.name: one.action for one in planned.services}
+    actions = {service.name: service.action for service in planned.services}
     expected = {f"shop_{name}": "create" for name in after.keys() - before.keys()}
     expected |= {f"shop_{name}": "remove" for name in before.keys() - after.keys()}
     both = before.keys() & after.keys()
     expected |= {f"shop_{name}": "change" for name in both if before[name] != after[name]}
     assert actions == expected
     replaced = [slot for slot in was.keys() & now.keys() if was[slot][0] != now[slot][0]]
-    assert sum(one.replaced for one in planned.services) == len(replaced)
-    foreseen = {task.slot: task.node for one in planned.services for task in one.tasks}
+    assert sum(service.replaced for service in planned.services) == len(replaced)
+    foreseen = {task.slot: task.node for service in planned.services for task in service.tasks}
     new = {slot: node for slot, (_, node) in now.items() if slot not in was}
     assert new.keys() <= foreseen.keys()
     if before.items() <= after.items():  # else it matters how soon old tasks have stopped
@@ -253,7 +253,7 @@ services:
     depends_on: {db: {condition: service_started, restart: true}}
 """
     project.deploy(text % "a")
-    planned = {one["name"]: one for one in project.plan(text % "b", capsys)["services"]}
+    planned = {service["name"]: service for service in project.plan(text % "b", capsys)["services"]}
     assert planned["shop_web"]["replaced"] == 2
     assert project.run("plan", text % "b") == 0
     assert "change shop_web\n  dependency changed\n" in capsys.readouterr().out

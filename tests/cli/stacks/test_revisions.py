@@ -205,7 +205,7 @@ def test_a_diff_shows_long_values_but_none_that_may_be_secret(shop):
         f"  command changed\n    - serve 'a one' {long}\n    + serve 'a two' {long}\n" in shop.out
     )
     assert shop.run("stack", "diff", "shop", "1", "-o", "json") == 0
-    changes = {one["field"]: one for row in json.loads(shop.out) for one in row["changes"]}
+    changes = {change["field"]: change for row in json.loads(shop.out) for change in row["changes"]}
     assert changes["command"]["new"] == f"serve 'a two' {long}"
     assert "shop_two" in changes["mounts"]["new"]
     assert "hunter" not in shop.out
@@ -259,7 +259,7 @@ def test_a_deploy_that_times_out_names_the_rollback(shop, monkeypatch):
 
 def test_a_superseded_deploy_names_the_later_revision(shop):
     shop.released(1)
-    first = next(one for one in shop.client.proposed if isinstance(one, PutStack))
+    first = next(command for command in shop.client.proposed if isinstance(command, PutStack))
     other = evolve(first, note=evolve(first.note, message="mine"), builds_on=2, file_versions={})
     shop.client.on_change = lambda view: (
         then(view, other) if view.stacks["shop"].revision == 2 else running(view)
@@ -337,7 +337,7 @@ def test_of_two_deploys_at_once_one_is_told_to_try_again(shop, monkeypatch, othe
 
 def test_a_deploy_that_was_overtaken_early_stores_no_files(shop, monkeypatch):
     shop.released(1)
-    first = next(one for one in shop.client.proposed if isinstance(one, PutStack))
+    first = next(command for command in shop.client.proposed if isinstance(command, PutStack))
 
     async def slow_build(client, loaded, choices, tell):
         other = evolve(first, spec=evolve(first.spec, jobs=()), builds_on=1)

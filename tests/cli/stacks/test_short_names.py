@@ -24,7 +24,7 @@ def view(tmp_path, monkeypatch):
 
 
 def test_outside_projects_a_name_must_be_unique(view):
-    found = [full_name(view, one) for one in ("db", "db.2", "shop_web.1", "unknown")]
+    found = [full_name(view, name) for name in ("db", "db.2", "shop_web.1", "unknown")]
     assert found == ["blog_db", "blog_db.2", "shop_web.1", "unknown"]
     with pytest.raises(Conflict, match="blog_web, shop_web"):
         full_name(view, "web")
@@ -32,7 +32,7 @@ def test_outside_projects_a_name_must_be_unique(view):
 
 def test_in_a_project_only_its_stack_has_short_names(view, monkeypatch):
     monkeypatch.chdir("shop/src")
-    assert [full_name(view, one) for one in ("web.2", "blog_db")] == ["shop_web.2", "blog_db"]
+    assert [full_name(view, name) for name in ("web.2", "blog_db")] == ["shop_web.2", "blog_db"]
     for foreign in "db", view.find_service("blog_db").id[:3]:
         with pytest.raises(NotFound, match="stack shop has no service"):
             full_name(view, foreign)

@@ -225,7 +225,7 @@ def lists() -> Iterator[tuple[str, set[str]]]:
             (f"{path} {name}", child) for name, child in getattr(command, "commands", {}).items()
         ]
         if path.rpartition(" ")[2] in ("ls", "ps", "history") and path != "meshswarm context ls":
-            yield path, {name for one in command.params for name in one.opts}
+            yield path, {name for param in command.params for name in param.opts}
 
 
 @pytest.mark.parametrize(("path", "options"), sorted(lists()))

@@ -31,7 +31,7 @@ def test_a_stored_status_is_printed_as_plain_text(client, capsys, command, style
     assert 0 == main([style, *command.split()], client.connect)
     printed = "".join(capsys.readouterr())
     assert "TITLE" in printed
-    assert [] == [one for one in ("\x1b]", "\x07", "\x9b", "\x1b[5m") if one in printed]
+    assert [] == [code for code in ("\x1b]", "\x07", "\x9b", "\x1b[5m") if code in printed]
 
 
 def test_programs_get_the_text_whole(client, capsys):

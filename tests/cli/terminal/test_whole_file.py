@@ -63,4 +63,4 @@ def test_a_signal_lets_the_tasks_that_a_backup_has_stopped_start_at_once(tmp_pat
 def test_a_signal_leaves_no_part_file(tmp_path, number, handler, code, files):
     command = [sys.executable, "-c", PROGRAM, str(int(number)), handler]
     done = subprocess.run(command, cwd=tmp_path, timeout=PATIENCE_S, check=False)
-    assert (code, files) == (done.returncode, [one.name for one in tmp_path.iterdir()])
+    assert (code, files) == (done.returncode, [path.name for path in tmp_path.iterdir()])

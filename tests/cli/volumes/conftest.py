@@ -15,5 +15,8 @@ def guarded(cluster):
     """The service `t_db` runs on n1, and n2 has a whole copy of its volume."""
     assert 0 == cluster.deploy(db=DB), cluster.err
     cluster.settle()
-    assert ("n1", ["idn2"]) == (cluster.primary, [one.node_id for one in cluster.group.standbys])
+    assert ("n1", ["idn2"]) == (
+        cluster.primary,
+        [standby.node_id for standby in cluster.group.standbys],
+    )
     return cluster

@@ -136,7 +136,7 @@ class Cluster(FakeClient):
         elif spec.command == ("fail",):
             state = TaskState.FAILED
         else:
-            epoch = next((one.epoch for one in self.view.volume_sets.values()), 0)
+            epoch = next((group.epoch for group in self.view.volume_sets.values()), 0)
             self.started.append((task.service_name, spec.image, epoch))
         now_ms = self.view.clock_ms
         began_ms = task.status.started_at_ms or (now_ms if state > TaskState.READY else None)
@@ -148,13 +148,17 @@ class Cluster(FakeClient):
         number = row.takeover.number if row.takeover else 0
         newest = snapshot_name(row.revision, 1, SINCE_MS)
         facts = {"id": row.id, "revision": row.revision, "takeover": number, "snapshot": newest}
-        kept = tuple(one.name for one in row.kept if one.is_taken or self.takes_snapshots)
+        kept = tuple(
+            snapshot.name for snapshot in row.kept if snapshot.is_taken or self.takes_snapshots
+        )
         yield ReportPrimary(node_id=row.primary, kept=kept, **facts)
         copy = {"state": self.copy_state, "age_ms": self.age_ms, "silent_ms": 60_000}
         if self.copy_state is CopyState.COPYING:
             facts["snapshot"] = ""
-        yield from (ReportStandby(node_id=one.node_id, **facts, **copy) for one in row.standbys)
-        yield from (ReportDropped(id=row.id, node_id=one) for one in row.dropped)
+        yield from (
+            ReportStandby(node_id=standby.node_id, **facts, **copy) for standby in row.standbys
+        )
+        yield from (ReportDropped(id=row.id, node_id=node_id) for node_id in row.dropped)
 
 
 class _Agent:

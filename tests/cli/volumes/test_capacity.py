@@ -59,7 +59,7 @@ def test_ps_has_a_row_for_a_sidecar_that_fits_nowhere(small, command):
     (row,) = (line for line in small.out.splitlines() if line.startswith("t_side.1"))
     assert "pending" in row
     assert slot["message"] in row
-    assert "t_side" not in {one["service"] for one in small.rows(command)}  # programs get tasks
+    assert "t_side" not in {row["service"] for row in small.rows(command)}  # programs get tasks
 
 
 @pytest.mark.parametrize(
@@ -75,6 +75,6 @@ def test_why_names_the_service_that_holds_the_memory_or_the_port(small, needs, s
     small.deploy("deploy --detach", first=first, second=first)
     small.settle()
     small.run("why t_second")
-    (line,) = (one for one in small.out.splitlines() if "because of t_first" in one)
+    (line,) = (line for line in small.out.splitlines() if "because of t_first" in line)
     assert "n1" in line
     assert said in line

@@ -36,7 +36,7 @@ def with_data(host, **more):
 
 def running(cluster):
     tasks = (x for x in cluster.view.tasks.values() if x.status.state is TaskState.RUNNING)
-    return {one.service_name: cluster.view.nodes[one.node_id].name for one in tasks}
+    return {task.service_name: cluster.view.nodes[task.node_id].name for task in tasks}
 
 
 def stages(cluster):
@@ -62,7 +62,7 @@ def test_stop_keeps_the_tasks_for_their_logs_and_start_keeps_the_order(cluster):
     assert 0 == cluster.run("stop -t 3 -p t"), cluster.err
     cluster.settle()
     assert (tasks, {}) == (set(cluster.view.tasks), running(cluster))
-    assert {3, None} == {one.grace_s for one in cluster.view.tasks.values()}
+    assert {3, None} == {task.grace_s for task in cluster.view.tasks.values()}
     cluster.on_change = lambda view: view
     assert 0 == cluster.run("start -d -p t a"), cluster.err
     assert [("t_z",), ("t_a", "t_z")] == stages(cluster)
@@ -133,7 +133,7 @@ def test_a_volume_is_listed_once_after_its_service_is_renamed(cluster):
     assert 0 == cluster.deploy(db=PLAIN, web="image: web")
     assert 0 == cluster.deploy(store=PLAIN, web="image: web"), cluster.err
     cluster.settle()
-    assert ["t_store.1"] == [one["name"] for one in cluster.rows("volume ls")]
+    assert ["t_store.1"] == [row["name"] for row in cluster.rows("volume ls")]
 
 
 @pytest.mark.parametrize("db", [PLAIN, DB])
@@ -344,14 +344,14 @@ def test_a_time_to_stop_does_not_outlive_its_command(cluster):
     cluster.apply(SetGrace(service_id=cluster.view.find_service("t_db").id, grace_s=0))
     cluster.view = evolve(cluster.view, clock_ms=cluster.view.clock_ms + 3_600_000)
     assert 0 == cluster.run("stop -p t"), cluster.err
-    assert [None] == [one.grace_s for one in cluster.view.tasks.values()]
+    assert [None] == [task.grace_s for task in cluster.view.tasks.values()]
 
 
 def test_followed_logs_take_new_services_and_outlast_removed_ones(cluster):
     assert 0 == cluster.deploy(web="image: web", old="image: old")
     assert 0 == cluster.deploy(web="image: web", new="image: new")
     tasks = later_tasks(cluster.view, ["t_web", "t_old"], ["t"])
-    assert ["t_web", "t_new"] == [one.service_name for one in tasks]
+    assert ["t_web", "t_new"] == [task.service_name for task in tasks]
 
 
 async def test_a_failed_import_names_the_saved_files(cluster, monkeypatch):

@@ -64,7 +64,7 @@ def test_a_volume_group_moves_to_its_standby_or_to_another_node(guarded, target)
     effects = guarded.rows(f"volume move t_data --to {target}")
     assert [{"name": "t_data", "effect": "moved"}] == effects
     assert target == guarded.primary
-    assert [f"id{target}"] == [one.node_id for one in guarded.view.tasks.values() if one.is_live]
+    assert [f"id{target}"] == [task.node_id for task in guarded.view.tasks.values() if task.is_live]
     assert "unchanged" == guarded.rows(f"volume move t_data --to {target}")[0]["effect"]
 
 
@@ -73,7 +73,7 @@ def test_a_move_can_be_refused_cancelled_or_fail(guarded):
     assert CONFLICT == guarded.run("volume move t_data --to n3")
     assert "install btrfs-progs" in guarded.err
     assert "moving" == guarded.rows("volume move t_data --to n2 --detach")[0]["effect"]
-    assert [("t_data", "n2")] == [(one["name"], one["to"]) for one in guarded.rows("volume moves")]
+    assert [("t_data", "n2")] == [(row["name"], row["to"]) for row in guarded.rows("volume moves")]
     assert "cancelled" == guarded.rows("volume move t_data --cancel")[0]["effect"]
     guarded.settle()
     assert "n1" == guarded.primary

@@ -69,7 +69,9 @@ def test_a_standby_that_could_not_take_over_is_refused(cluster, services, said):
 def test_replicas_with_their_own_volumes_get_their_own_volume_groups(cluster):
     volumes = "data: {name: 'data-{{.Task.Slot}}'}"
     assert 0 == cluster.deploy(volumes=volumes, db=f"{DB}, deploy: {{replicas: 2}}"), cluster.err
-    assert {("data-1",), ("data-2",)} == {one.names for one in cluster.view.volume_sets.values()}
+    assert {("data-1",), ("data-2",)} == {
+        group.names for group in cluster.view.volume_sets.values()
+    }
 
 
 def test_the_limits_are_refused(cluster, monkeypatch):
@@ -154,15 +156,17 @@ def test_a_volume_group_that_follows_another_does_not_move_alone(cluster):
 
 def test_only_one_of_two_streamed_databases_may_have_an_affinity(cluster):
     assert 0 == cluster.deploy(db=DB, two=TWO)
-    db, two = (one.spec for one in cluster.view.services_of("t"))
+    db, two = (service.spec for service in cluster.view.services_of("t"))
     near = Placement(affinities=(Affinity(service="t_web"),))
     specs = [
-        evolve(one, standby=StandbyPolicy(streams=True), task=evolve(one.task, placement=near))
-        for one in (db, two)
+        evolve(spec, standby=StandbyPolicy(streams=True), task=evolve(spec.task, placement=near))
+        for spec in (db, two)
     ]
     web = evolve(db, name="t_web", standby=None, task=evolve(db.task, mounts=()))
     faults = checks._Layout(cluster.view, [*specs, web]).faults()
-    assert any("have `standby: postgres` and an affinity" in one.message for _, one in faults)
+    assert any(
+        "have `standby: postgres` and an affinity" in conflict.message for _, conflict in faults
+    )
 
 
 def test_a_running_set_is_not_scaled_but_can_be_deployed_without_its_nodes(guarded):
@@ -180,7 +184,7 @@ def test_a_running_set_is_not_scaled_but_can_be_deployed_without_its_nodes(guard
 def test_a_volume_group_needs_only_one_node_that_can_keep_it(cluster):
     pinned = f"{DB}, deploy: {{placement: {{constraints: [node.hostname==n1]}}}}"
     assert 0 == cluster.deploy(db=pinned), cluster.err
-    assert [()] == [one.standbys for one in cluster.view.volume_sets.values()]
+    assert [()] == [group.standbys for group in cluster.view.volume_sets.values()]
     assert "warning: t_data gets no standby: n2 lacks node.hostname==n1" in cluster.err
     assert "will keep a standby copy" not in cluster.err
     assert 0 == cluster.deploy(db=with_keys("standby: 3")), cluster.err
@@ -228,7 +232,7 @@ def test_only_a_deploy_that_starts_other_tasks_takes_a_snapshot_first(guarded):
     assert () == guarded.group.kept
     guarded.proposed.clear()
     assert 0 == guarded.deploy(db=DB, migrate="image: app, command: [finish], restart: 'no'")
-    assert [KeepSnapshot, PutStack] == [type(one) for one in guarded.proposed]
+    assert [KeepSnapshot, PutStack] == [type(command) for command in guarded.proposed]
     assert [("t", 1, True)] == [(k.stack, k.stack_revision, k.is_taken) for k in guarded.group.kept]
 
 
@@ -269,7 +273,7 @@ def test_code_and_data_return_together_and_the_migration_runs_again(cluster, db_
     assert [] == cluster.proposed
 
     assert 0 == cluster.run("stack rollback t --with-data --yes"), cluster.err
-    assert [RollBackStack] == [type(one) for one in cluster.proposed]
+    assert [RollBackStack] == [type(command) for command in cluster.proposed]
     runs = [(image, epoch) for name, image, epoch in cluster.started if name == "t_db"]
     assert [("db:1", 1), ("db:2", 1), ("db:1", 2)] == runs
     assert 0 == release(2)

@@ -41,7 +41,7 @@ def test_metrics_and_the_dashboard_have_the_lag_of_a_node_that_answers(guarded):
         facts = Facts("prod", {}, view, view.clock_ms)
         facts.copies = asyncio.run(copy_statuses(guarded, view, limit_s))
         scene = Scene(surveyed(view, view.clock_ms), LED, Usage(copies=facts.copies))
-        (fact,) = (one for one in service_page(scene, "t_db").facts if one.name == "Standby")
+        (fact,) = (fact for fact in service_page(scene, "t_db").facts if fact.name == "Standby")
         lags = parsed(exposition(OF_MANAGER["Lag of standby copies"], facts).decode())
         return list(lags.values()), fact.values
 

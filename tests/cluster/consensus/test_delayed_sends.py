@@ -32,7 +32,7 @@ class World:
 
     def until(self, end: float) -> None:
         while due := [timer for timer in self._timers if timer[0] <= end + 1e-9]:
-            timer = min(due, key=lambda one: one[0])
+            timer = min(due, key=lambda send: send[0])
             self._timers.remove(timer)
             self._now = timer[0]
             timer[1]()

@@ -99,7 +99,7 @@ def test_whoever_starts_anywhere_tells_the_same_from_the_next_window_on(start: i
 def test_a_large_state_is_compared_less_often_and_at_the_same_entries(monkeypatch, start):
     monkeypatch.setattr("meshswarm.cluster.consensus.state_hash.TASKS_PER_EXTRA_MINUTE", 1)
     tasks = Map({"t1": task(service("web"))})
-    history = [evolve(one, view=evolve(one.view, tasks=tasks)) for one in HISTORY]
+    history = [evolve(applied, view=evolve(applied.view, tasks=tasks)) for applied in HISTORY]
     expected = [index for index in range(120, 3 * WINDOW + 1, 120) if index > start]
     assert _reported(history, start)[1] == expected
 

@@ -51,7 +51,7 @@ async def test_whose_entry_another_leader_replaced_is_told_so_when_its_place_is_
         reported: list[Outcome | Unavailable] = []
         await _lost_at_the_next_index(manager_node, reported)
         await manager_node.proposals.submit(COMMAND, None, "test")
-        assert [type(one) for one in reported] == [OutcomeUnknown]
+        assert [type(line) for line in reported] == [OutcomeUnknown]
 
 
 async def _lost_at_the_next_index(

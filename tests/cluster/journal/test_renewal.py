@@ -64,7 +64,7 @@ async def lived(directory: Path, *, is_encrypted: bool) -> Journal:
 def readable(directory: Path) -> set[str]:
     """The files in which entries or states can be read."""
     paths = (path for path in directory.rglob("*") if path.is_file())
-    return {path.name for path in paths if any(one in path.read_bytes() for one in READABLE)}
+    return {path.name for path in paths if any(text in path.read_bytes() for text in READABLE)}
 
 
 async def check(directory: Path) -> None:

@@ -254,15 +254,15 @@ def test_a_lost_or_misdirected_sector_is_found(three: Path, tmp_path: Path, what
 def test_segments_that_are_missing_or_not_themselves_are_found(three: Path, tmp_path: Path) -> None:
     whole = examined(three)
     names = [segment_name(number) for number in (1, 2, 3)]
-    for one in names:
+    for name in names:
         for other in names:
-            directory = tmp_path / f"{one}-{other}"
+            directory = tmp_path / f"{name}-{other}"
             shutil.copytree(three, directory)
-            if one == other:
-                (directory / one).unlink()
+            if name == other:
+                (directory / name).unlink()
             else:
-                shutil.copy(three / one, directory / other)
-            expected = "behind" if one == other == names[-1] else "faults"
+                shutil.copy(three / name, directory / other)
+            expected = "behind" if name == other == names[-1] else "faults"
             assert expected == judge(directory, whole)
     swapped = tmp_path / "swapped"
     shutil.copytree(three, swapped)

@@ -48,7 +48,7 @@ async def watch(client):
 
 async def names_from(manager, ask=read):
     async with connected(OPS, name="ops", managers=[manager.peer]) as client:
-        return sorted(one.name for one in (await ask(client)).members.values())
+        return sorted(member.name for member in (await ask(client)).members.values())
 
 
 async def restart_with_anna(cluster):
@@ -64,14 +64,14 @@ async def test_a_client_of_a_new_cluster_gets_a_token(tmp_path):
         await until(lambda: cluster.leader is not None)
         assert 0 == await cluster.command("client", "token", "ops")
         view = await cluster.members[0].read()
-        assert [OPS_PEER.id] == [one.member_id for one in view.credentials.values()]
+        assert [OPS_PEER.id] == [credential.member_id for credential in view.credentials.values()]
 
 
 @pytest.mark.parametrize("ask", [read, watch])
 async def test_a_follower_of_a_new_cluster_names_all_members(tmp_path, ask):
     async with managers(tmp_path, clients=(OPS_PEER,)) as cluster:
         await until(lambda: cluster.leader is not None)
-        follower = next(one for one in cluster.members if one is not cluster.leader)
+        follower = next(member for member in cluster.members if member is not cluster.leader)
         feed = follower.manager_node.driver.feed
         with mock.patch.object(feed, "wake", wraps=feed.wake) as wake:
             async with asyncio.TaskGroup() as tasks:

@@ -95,12 +95,15 @@ def test_the_time_to_leave_runs_out_although_nothing_is_written():
 
 
 def test_a_removed_manager_stays_connected_while_its_vote_counts():
-    rows = {one.id: one for one in (member(A), member(B, MemberRole.WORKER, removed_at_ms=1))}
+    rows = {row.id: row for row in (member(A), member(B, MemberRole.WORKER, removed_at_ms=1))}
     membership = Membership([], [A], peer_of=lambda row, role: peer(row.name, role))
     membership.follow(rows, ConfState((A, B)))
-    assert ([A, B], frozenset()) == ([one.id for one in membership.managers], membership.removed)
+    assert ([A, B], frozenset()) == (
+        [manager.id for manager in membership.managers],
+        membership.removed,
+    )
     membership.follow(rows, ConfState((A,)))
-    assert ([A], {B}) == ([one.id for one in membership.managers], membership.removed)
+    assert ([A], {B}) == ([manager.id for manager in membership.managers], membership.removed)
 
 
 def conf_of(manager: Manager) -> ConfState:
@@ -136,17 +139,17 @@ async def ask_to_join(cluster: Managers, name: str, *known: Manager) -> Manager:
 async def registered(cluster: Managers) -> Manager:
     """The leader, after writing the rows with which the managers count as answering."""
     leader = await cluster.leads()
-    for one in cluster.members:
+    for manager in cluster.members:
         node = RegisterNode(
-            node_id=one.keys.id,
-            name=one.name,
+            node_id=manager.keys.id,
+            name=manager.name,
             role=NodeRole.MANAGER,
             incarnation=1,
-            address=one.address or "",
+            address=manager.address or "",
             labels={},
             description=NodeDescription(),
         )
-        ready = SetNodeState(node_id=one.keys.id, state=NodeState.READY, message="")
+        ready = SetNodeState(node_id=manager.keys.id, state=NodeState.READY, message="")
         await leader.propose(node)
         await leader.propose(ready)
     await until(lambda: len(leader.manager_node.driver.feed.view.members) == len(cluster.members))
@@ -184,11 +187,11 @@ async def test_the_leader_hands_over_before_it_becomes_a_worker(tmp_path: Path) 
 async def test_a_manager_that_the_leader_takes_for_a_worker_goes_on(tmp_path: Path) -> None:
     async with managers(tmp_path, settings=evolve(FAST, proposal_timeout_s=0.3)) as cluster:
         leader = await cluster.leads()
-        other = next(one for one in cluster.members if one is not leader)
+        other = next(member for member in cluster.members if member is not leader)
         await until(lambda: other.follows)
         leader.endpoint.set_peers(
-            evolve(one.peer, role=PeerRole.WORKER) if one is other else one.peer
-            for one in cluster.members
+            evolve(member.peer, role=PeerRole.WORKER) if member is other else member.peer
+            for member in cluster.members
         )
         proposals = other.manager_node.proposals
         for ask in (proposals.read, partial(proposals.propose, idle_service("x"))):
@@ -200,7 +203,7 @@ async def test_a_manager_that_the_leader_takes_for_a_worker_goes_on(tmp_path: Pa
 async def test_a_manager_that_is_gone_for_good_is_removed_and_replaced(tmp_path: Path) -> None:
     async with managers(tmp_path) as cluster:
         leader = await registered(cluster)
-        lost = next(one for one in cluster.members if one is not leader)
+        lost = next(member for member in cluster.members if member is not leader)
         await lost.stop()
         await leader.propose(RemoveMember(member_id=lost.keys.id, force=True))
         await until(lambda: lost.keys.id not in conf_of(leader).members)
@@ -250,10 +253,10 @@ def test_a_manager_with_an_old_state_hears_those_that_became_managers_since():
     )
     rows = {A: member(A, MemberRole.WORKER), B: member(B), C: member(C, MemberRole.WORKER)}
     membership.follow(rows, ConfState((B,)), (1, 5))
-    assert [A, B, C] == [one.id for one in membership.managers]
+    assert [A, B, C] == [manager.id for manager in membership.managers]
     assert (2, 9) == membership.as_of
     membership.follow(rows, ConfState((B,)), (2, 9))
-    assert [B] == [one.id for one in membership.managers]
+    assert [B] == [manager.id for manager in membership.managers]
     assert not membership.learn(known, (2, 9))
 
 
@@ -265,20 +268,22 @@ def test_a_manager_that_is_a_moment_behind_names_no_former_managers(role: Member
     membership.follow({A: member(A, role), B: member(B)}, ConfState((B,)), (1, 5))
     membership.learn([stays], (1, 6))
     assert membership.is_behind
-    assert [B] == [one.id for one in membership.managers]
+    assert [B] == [manager.id for manager in membership.managers]
 
 
 def test_a_manager_that_is_behind_hears_a_new_host_with_the_name_of_an_old_one():
     old, stays = peer_of("n1"), peer_of("n2")
     rows = {
-        one.id: Member(id=one.id, name=one.name, role=MemberRole.MANAGER, public_key=one.public_key)
-        for one in (old, stays)
+        peer.id: Member(
+            id=peer.id, name=peer.name, role=MemberRole.MANAGER, public_key=peer.public_key
+        )
+        for peer in (old, stays)
     }
     membership = Membership([old, stays])
     membership.follow(rows, ConfState((old.id, stays.id)), (1, 5))
     new = peer_of("n1")
     membership.learn([new, stays], (1, 6))
-    assert {new.id, stays.id} == {one.id for one in membership.managers}
+    assert {new.id, stays.id} == {manager.id for manager in membership.managers}
 
 
 def peer_of(name: str) -> Peer:
@@ -300,13 +305,13 @@ async def test_a_manager_that_has_caught_up_trusts_its_own_state_again(tmp_path:
 async def test_a_manager_comes_back_to_a_leader_that_was_a_worker_when_it_left(tmp_path: Path):
     async with managers(tmp_path) as cluster:
         stays = await registered(cluster)
-        leads_later, returns = [one for one in cluster.members if one is not stays]
+        leads_later, returns = [member for member in cluster.members if member is not stays]
 
-        async def becomes(role: NodeRole, one: Manager) -> None:
+        async def becomes(role: NodeRole, manager: Manager) -> None:
             leader = await cluster.leads()
-            await leader.propose(SetMemberRole(node_id=one.keys.id, role=role))
+            await leader.propose(SetMemberRole(node_id=manager.keys.id, role=role))
             is_manager = role is NodeRole.MANAGER
-            await until(lambda: (one.keys.id in conf_of(leader).voters) is is_manager)
+            await until(lambda: (manager.keys.id in conf_of(leader).voters) is is_manager)
 
         await becomes(NodeRole.WORKER, leads_later)
         await until(lambda: leads_later.keys.id not in conf_of(returns).members)
@@ -321,7 +326,7 @@ async def test_a_manager_comes_back_to_a_leader_that_was_a_worker_when_it_left(t
         returns.start()
         await until(lambda: returns.manager_node is not None)
         as_of = leader.manager_node._membership.as_of
-        returns.manager_node.learn_managers([one.peer for one in cluster.members], as_of)
+        returns.manager_node.learn_managers([member.peer for member in cluster.members], as_of)
         await until(lambda: returns.keys.id in conf_of(leader).voters)
 
 
@@ -331,14 +336,14 @@ async def test_the_founder_of_a_cluster_that_lost_its_log_does_not_begin_another
         others = [await join(cluster, name) for name in ("n2", "n3")]
         await founder.propose(idle_service("kept"))
         founder.as_of = founder.manager_node._membership.as_of
-        for one in (founder, *others):
-            await one.stop()
+        for manager in (founder, *others):
+            await manager.stop()
         shutil.rmtree(tmp_path / "n1")
         founder.start()
         await until(lambda: founder.manager_node is not None)
         await until(lambda: founder.role == "Disconnected")
         assert founder.manager_node.driver.feed.view.index == 0
-        for one in others:
-            one.start()
+        for manager in others:
+            manager.start()
         await until(lambda: founder.follows and founder.manager_node.driver.feed.view.services)
         assert founder.manager_node.driver.feed.view.service_named("kept") is not None

@@ -73,11 +73,11 @@ def voters(manager: Manager) -> tuple[str, ...]:
 async def test_only_a_settled_voter_among_at_most_two_is_vital(tmp_path):
     async with managers(tmp_path) as cluster:
         three = (await cluster.leads()).manager_node.driver.core.status()
-    other = next(one for one in three.conf.voters if one != three.id)
+    other = next(voter for voter in three.conf.voters if voter != three.id)
     two = evolve(three, conf=ConfState((three.id, other)), recovering=False)
     learner = evolve(two, conf=ConfState((other,), (three.id,)))
     doubtful = evolve(two, is_changing=True), evolve(two, recovering=True)
-    assert [two] == [one for one in (two, three, learner, *doubtful) if one.is_vital]
+    assert [two] == [status for status in (two, three, learner, *doubtful) if status.is_vital]
 
 
 async def test_the_old_majority_gives_way_with_all_that_it_had(tmp_path: Path) -> None:

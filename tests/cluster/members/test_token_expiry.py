@@ -50,4 +50,4 @@ async def test_unknown_keys_are_refused_once_the_last_token_has_expired(
         row = feeds[0].view.join_tokens[token.id]
         await until(lambda: not row.is_valid(leader.manager_node.proposals.log_time_ms()))
         joiners = [member.endpoint._joiners for member in cluster.members]
-        await until(lambda: not any(one.are_admitted for one in joiners))
+        await until(lambda: not any(joiner.are_admitted for joiner in joiners))

@@ -52,7 +52,7 @@ def test_every_row_has_its_own_path() -> None:
 def test_a_raised_oom_score_below_that_of_other_tasks_is_kept_with_a_warning(score, warnings):
     found = loaded(in_service(f"oom_score_adj: {score}"))
     assert {"oom_score_adj": score} == found.spec.services[0].task.options
-    assert warnings == sum("below the 500 of other tasks" in one for one in found.warnings)
+    assert warnings == sum("below the 500 of other tasks" in warning for warning in found.warnings)
 
 
 @pytest.mark.parametrize(

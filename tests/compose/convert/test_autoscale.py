@@ -45,7 +45,7 @@ def test_the_setting_is_read_and_a_service_starts_at_its_minimum():
 def test_an_idle_time_without_a_minimum_of_zero_gets_a_warning(low, count):
     text = WHOLE.replace("min: 2", f"min: {low}\n    idle_after: 1m")
     warnings = loaded(in_service(text)).warnings
-    assert sum("has no effect without `min: 0`" in one for one in warnings) == count
+    assert sum("has no effect without `min: 0`" in warning for warning in warnings) == count
 
 
 @pytest.mark.parametrize(

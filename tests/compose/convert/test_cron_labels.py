@@ -79,7 +79,7 @@ def test_nothing_waits_for_a_scheduled_service(condition):
           other: {{image: x, depends_on: [cron], {CRON}}}"""
     )
     specs = (*found.spec.services, *(job.service for job in found.spec.jobs))
-    waited = [(spec.name, one.service) for spec in specs for one in spec.depends_on]
+    waited = [(spec.name, dependency.service) for spec in specs for dependency in spec.depends_on]
     assert [("p_web", "p_db")] == waited
     assert "does not wait for p_cron, which its labels run on a schedule" in found.warnings[0]
 

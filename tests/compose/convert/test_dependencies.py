@@ -17,7 +17,7 @@ def _file(**bodies: str) -> str:
 
 
 def _depends(text: str) -> dict[str, tuple[Dependency, ...]]:
-    return {one.name: one.depends_on for one in loaded(text).spec.services}
+    return {service.name: service.depends_on for service in loaded(text).spec.services}
 
 
 def _faults(text: str) -> list[str]:

@@ -148,7 +148,7 @@ def test_the_shell_gets_all_words_of_a_health_check_as_under_docker(test, argv, 
     check = project.spec.services[0].task.healthcheck
     assert ("CMD-SHELL", *argv) == check.test
     assert CommandCheck(argv=("/bin/sh", "-c", *argv)) == probe_of(check).check
-    assert ([True] if warning else []) == [warning in one for one in project.warnings]
+    assert ([True] if warning else []) == [warning in other for other in project.warnings]
 
 
 def test_none_turns_the_health_check_off_whatever_follows():

@@ -39,7 +39,7 @@ def test_a_volume_that_binds_a_relative_path_needs_the_folder_on_the_nodes() -> 
 )
 def test_an_option_that_compose_ignores_is_left_out_with_a_warning(written, meant, warning):
     found, plain = (
-        loaded(in_service(f"volumes: [{one}]") + "volumes: {v: }") for one in (written, meant)
+        loaded(in_service(f"volumes: [{mount}]") + "volumes: {v: }") for mount in (written, meant)
     )
     assert plain.spec == found.spec
     assert [True] == [warning in line for line in found.warnings]

@@ -27,7 +27,7 @@ def process(ports: str, variables: str = "") -> str:
 def test_a_port_is_on_every_node_if_it_can_be(ports: str, ingress: list[bool], note: str) -> None:
     found = loaded(in_service(f"ports: [{ports}]"))
     assert ingress == [port.is_ingress for port in found.spec.services[0].task.ports]
-    assert [True] * bool(note) == [note in one for one in found.warnings]
+    assert [True] * bool(note) == [note in warning for warning in found.warnings]
 
 
 @pytest.mark.parametrize(

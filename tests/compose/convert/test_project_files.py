@@ -25,11 +25,11 @@ def entries(files, path):
     if path in files:
         return (FolderEntry(kind=EntryKind.FILE, size=len(files[path])),)
     below = {name.removeprefix(f"{path}/") for name in files if name.startswith(f"{path}/")}
-    folders = {one.rpartition("/")[0] for one in below if "/" in one}
-    found = [FolderEntry(path=one, kind=EntryKind.FOLDER) for one in folders]
+    folders = {other.rpartition("/")[0] for other in below if "/" in other}
+    found = [FolderEntry(path=folder, kind=EntryKind.FOLDER) for folder in folders]
     found += [
-        FolderEntry(path=one, kind=EntryKind.FILE, size=len(files[f"{path}/{one}"]))
-        for one in below
+        FolderEntry(path=other, kind=EntryKind.FILE, size=len(files[f"{path}/{other}"]))
+        for other in below
     ]
     return (FolderEntry(kind=EntryKind.FOLDER), *found) if found else ()
 
@@ -55,9 +55,9 @@ def fault(volume, files=NGINX, **more):
 
 def unpacked(loaded):
     """The files of the one folder that travels."""
-    data = b"".join(one.data for one in loaded.files)
+    data = b"".join(file.data for file in loaded.files)
     with tarfile.open(fileobj=io.BytesIO(data)) as archive:
-        members = [(one, archive.extractfile(one)) for one in archive]
+        members = [(member, archive.extractfile(member)) for member in archive]
         return {member.name: content.read() for member, content in members if content}
 
 
@@ -102,7 +102,7 @@ def test_what_is_larger_than_a_config_travels_in_pieces():
     forms = [use.form for use in loaded.spec.services[0].task.files]
     assert [FileForm.FOLDER, FileForm.MORE, FileForm.MORE, FileForm.MORE] == forms
     assert {name.removeprefix("data/"): data for name, data in files.items()} == unpacked(loaded)
-    assert all(len(one.data) <= 1_000_000 for one in loaded.files)
+    assert all(len(file.data) <= 1_000_000 for file in loaded.files)
 
 
 def test_two_services_and_two_targets_share_what_travels():
@@ -146,7 +146,9 @@ def test_an_empty_folder_keeps_owner_and_mode_and_gets_nothing_from_the_image():
     loaded = deployed(["./data:/data"], look=lambda *_: empty)
     assert loaded.spec.services[0].task.mounts[0].no_copy
     with tarfile.open(fileobj=io.BytesIO(loaded.files[0].data)) as archive:
-        assert [(0o777, 2000, 2001)] == [(one.mode, one.uid, one.gid) for one in archive]
+        assert [(0o777, 2000, 2001)] == [
+            (member.mode, member.uid, member.gid) for member in archive
+        ]
 
 
 def test_a_pipe_is_refused():
@@ -195,7 +197,7 @@ def test_a_service_that_reads_what_another_writes_has_the_same_volume():
     writer = "  certbot:\n    image: certbot\n    volumes: [./html:/out, ./new:/new]\n"
     readers = ["./html:/srv:ro", "./new:/new:ro", "./html/img:/img:ro"]
     loaded = deployed(readers, before=writer)
-    written, read = ({one.target: one for one in s.task.mounts} for s in loaded.spec.services)
+    written, read = ({mount.target: mount for mount in s.task.mounts} for s in loaded.spec.services)
     assert (written["/out"].source, True) == (read["/srv"].source, read["/srv"].read_only)
     assert (written["/new"].source, True) == (read["/new"].source, read["/new"].read_only)
     assert (written["/out"].source, "img") == (read["/img"].source, read["/img"].subpath)

@@ -18,7 +18,7 @@ def services(*lines: str) -> dict[str, ServiceSpec]:
 
 def mounts(spec: ServiceSpec) -> dict[str, tuple[str | None, bool]]:
     """Return the source of each mount, and whether it is read-only, by the targets."""
-    return {one.target: (one.source, one.read_only) for one in spec.task.mounts}
+    return {mount.target: (mount.source, mount.read_only) for mount in spec.task.mounts}
 
 
 def test_it_has_all_volumes_of_the_other_service_and_waits_for_it() -> None:

@@ -18,5 +18,5 @@ LONG = "{type: bind, source: /srv/db, target: /d, read_only: true, bind: {create
 )
 def test_a_reader_may_start_before_the_writer(mount, is_made):
     stack = stack_of(db="volumes: ['/srv/db:/data']", reader=f"volumes: [{mount}]")
-    (reader,) = [one for one in stack.services if one.name == "shop_reader"]
-    assert [one.create_host_path for one in reader.task.mounts] == [is_made]
+    (reader,) = [service for service in stack.services if service.name == "shop_reader"]
+    assert [other.create_host_path for other in reader.task.mounts] == [is_made]

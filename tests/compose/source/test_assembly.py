@@ -23,7 +23,7 @@ def project(contents, /, *, here="/p", environment=None, **asked):
 
 
 def services(contents, /, **asked):
-    return {one.name: one.task for one in project(contents, **asked).spec.services}
+    return {service.name: service.task for service in project(contents, **asked).spec.services}
 
 
 def faults(contents, /, **asked):
@@ -70,11 +70,11 @@ services:
     assert web.environment == {"A": "base", "B": "later", "C": "later"}
     assert web.labels == {"one": "1", "two": "2"}
     assert [port.published for port in web.ports] == [8080, 9090, 7070]
-    assert [(one.source, one.target) for one in web.mounts] == [
+    assert [(mount.source, mount.target) for mount in web.mounts] == [
         ("p_other", "/data"),
         (None, "/scratch"),
     ]
-    assert [one.source for one in web.files] == ["p_new"]
+    assert [file.source for file in web.files] == ["p_new"]
     assert (web.healthcheck.interval_s, web.healthcheck.test) == (9, ("CMD-SHELL", "true"))
 
 
@@ -114,7 +114,7 @@ services:
     web = services(files)["p_web"]
     assert (web.image, web.command, web.stop_signal) == ("busybox", ("web",), "SIGINT")
     assert web.environment == {"FROM": "file", "A": "base", "B": "web"}
-    assert [one.source for one in web.mounts] == ["/p/lib/files"]
+    assert [mount.source for mount in web.mounts] == ["/p/lib/files"]
 
 
 def test_an_extending_service_resets_what_it_inherits():
@@ -191,9 +191,9 @@ def test_services_with_profiles_run_when_one_is_chosen(asked, environment, expec
 )
 def test_the_file_is_found_as_compose_finds_it(files, asked, environment, image):
     texts = {path: f"services: {{web: {{image: {text}}}}}" for path, text in files.items()}
-    assert [one.image for one in services(texts, environment=environment, **asked).values()] == [
-        image
-    ]
+    assert [
+        service.image for service in services(texts, environment=environment, **asked).values()
+    ] == [image]
 
 
 def test_dotenv_names_the_files_and_the_project():

@@ -90,12 +90,12 @@ def test_the_engines_own_networks_were_not_made_by_hand(name, reasons):
     top, inside = f"networks: {{own: {{external: true, name: {name}}}}}", "networks: [own]"
     shop = stack_of(top, one=inside, two=inside, many=f"{inside}, deploy: {{replicas: 2}}")
     groups = groups_of([*shop.services, *stack_of(top, "bank", web=inside).services])
-    assert [(one.names, one.reasons()) for one in groups] == [
+    assert [(group.names, group.reasons()) for group in groups] == [
         (("shop_one", "shop_two"), reason) for reason in reasons
     ]
 
 
 def test_services_without_a_stack_are_colocated_only_within_the_stack_of_their_names():
     stacks = (stack_of("", name, a="network_mode: host", b="network_mode: host") for name in "xy")
-    loose = [evolve(one, stack=None) for stack in stacks for one in stack.services]
-    assert [one.names for one in groups_of(loose)] == [("x_a", "x_b"), ("y_a", "y_b")]
+    loose = [evolve(service, stack=None) for stack in stacks for service in stack.services]
+    assert [group.names for group in groups_of(loose)] == [("x_a", "x_b"), ("y_a", "y_b")]

@@ -212,7 +212,7 @@ def test_the_work_grows_with_the_number_of_colocated_services(body):
         services = {f"s{n}": f"{body}volumes: ['/srv/{n // 2}:/d']" for n in range(size)}
         hosts.propose(PutStack(spec=stack_of(PROXY, **services)))
         profile.runcall(hosts.control)
-        return sum(one.callcount for one in profile.getstats())
+        return sum(entry.callcount for entry in profile.getstats())
 
     assert calls(80) < 5 * calls(20)
 
@@ -258,7 +258,7 @@ def test_members_that_found_their_network_on_different_nodes_meet_again(hosts):
         hosts.control()
         if turn > 10 and len(hosts.where()) == 2:
             break  # each has tried every node, and now the user creates the network on all
-        task = min(hosts.movable(), key=lambda one: one.created_at_ms, default=None)
+        task = min(hosts.movable(), key=lambda task: task.created_at_ms, default=None)
         if task is not None:
             report = TaskReport(task_id=task.id, status=evolve(rejected, since_ms=hosts.now_ms))
             hosts.propose(ReportTasks(node_id=task.node_id, reports=(report,)))

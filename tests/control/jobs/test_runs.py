@@ -35,9 +35,9 @@ def _run(after: View) -> tuple[RunPhase, RunReason, int, int]:
 def _done(before: View, *slots: int, state: TaskState = TaskState.COMPLETE) -> View:
     """The view once the live tasks of these slots have ended so."""
     ended = [
-        evolve(one, status=evolve(one.status, state=state))
-        for one in before.tasks.values()
-        if one.slot in slots and one.is_live
+        evolve(task, status=evolve(task.status, state=state))
+        for task in before.tasks.values()
+        if task.slot in slots and task.is_live
     ]
     return with_rows(before, *ended)
 
@@ -139,7 +139,7 @@ def test_a_restart_runs_the_job_again_and_removes_the_earlier_tasks() -> None:
     assert (RunPhase.RUNNING, 2, None) == (run.phase, run.edition, run.ended_at_ms)
     assert (2, None) == (again.services[job.id].revision, again.rollouts.get(job.id))
     after = carried_out(again, decided(again))
-    assert [(1, 2), (2, 2)] == sorted((one.slot, one.revision) for one in after.tasks.values())
+    assert [(1, 2), (2, 2)] == sorted((task.slot, task.revision) for task in after.tasks.values())
 
 
 def test_a_new_task_waits_until_its_slots_old_one_has_stopped() -> None:
@@ -207,7 +207,7 @@ def test_a_drained_nodes_task_is_repeated_elsewhere_unless_it_must_run_once() ->
         job = _job(restart=restart)
         decision = decided(view([drained, N2], [job], [task(job, 1, drained)]))
         created = of_kind(decision, CreateTask)
-        assert ([N2.id] if moved else []) == [one.node_id for one in created]
+        assert ([N2.id] if moved else []) == [command.node_id for command in created]
 
 
 def test_a_job_without_completions_is_complete() -> None:

@@ -23,17 +23,17 @@ WIRE = Wire(address="192.0.2.1", pool="10.200.0.0/16")
 def wired(*reports):
     """Return a, b and c in the overlay, each with the symptoms that it reports."""
     return [
-        evolve(one, number=1, symptoms=said, description=evolve(one.description, wire=WIRE))
-        for one, said in zip((A, B, C), reports, strict=True)
+        evolve(node, number=1, symptoms=said, description=evolve(node.description, wire=WIRE))
+        for node, said in zip((A, B, C), reports, strict=True)
     ]
 
 
 def misses(*nodes):
-    return Symptoms(unreached=tuple(one.id for one in nodes))
+    return Symptoms(unreached=tuple(node.id for node in nodes))
 
 
 def loses(*nodes):
-    return Symptoms(lossy=tuple(one.id for one in nodes))
+    return Symptoms(lossy=tuple(node.id for node in nodes))
 
 
 @pytest.mark.parametrize(
@@ -72,7 +72,7 @@ def test_tasks_leave_once_and_do_not_move_back():
     world.wait(600_000)
 
     assert (3, {"b", "c"}, moved) == (len(moved), set(moved.values()), world.running())
-    assert ["sick", "well"] == [one.event for one in world.view.nodes[A.id].events]
+    assert ["sick", "well"] == [event.event for event in world.view.nodes[A.id].events]
 
 
 def test_an_unhealthy_pool_moves_no_task_without_a_volume_group():
@@ -87,8 +87,8 @@ def test_nothing_moves_if_all_nodes_are_unhealthy(last):
     world = with_web()
     before = set(world.view.tasks)
 
-    for one, kind in ((A, ConditionKind.DISK), (B, ConditionKind.DISK), (C, last)):
-        world.propose(symptoms_report(one, kind))
+    for node, kind in ((A, ConditionKind.DISK), (B, ConditionKind.DISK), (C, last)):
+        world.propose(symptoms_report(node, kind))
     world.wait(600_000)
 
     assert before == set(world.view.tasks)
@@ -109,7 +109,7 @@ def test_only_a_bad_link_costs_the_leadership():
     world = StandbyWorld()
     world.make_unhealthy(A, ConditionKind.LINK)
     world.make_unhealthy(B, ConditionKind.ENGINE)
-    assert [[C.id], [], []] == [better_leaders(world.view, one.id) for one in (A, B, C)]
+    assert [[C.id], [], []] == [better_leaders(world.view, node.id) for node in (A, B, C)]
 
 
 def health_after(rounds):
@@ -140,9 +140,9 @@ def without_engines(*others):
     world = StandbyWorld(*nodes)
     world.deploy(service_spec("web", replicas=3, runtime=RuntimeKind.PROCESS))
     tasks = world.running()
-    for one in nodes:
-        if one.description.runtimes == only:
-            world.make_unhealthy(one, ConditionKind.ENGINE)
+    for node in nodes:
+        if node.description.runtimes == only:
+            world.make_unhealthy(node, ConditionKind.ENGINE)
             world.wait(5_000)
     return world, tasks
 
@@ -150,11 +150,11 @@ def without_engines(*others):
 def test_a_missing_engine_counts_only_while_a_service_needs_one():
     world, before = without_engines("b", "c")
     assert before == world.running()
-    assert [""] * 3 == [one.why_unhealthy for one in world.view.sorted_nodes()]
+    assert [""] * 3 == [node.why_unhealthy for node in world.view.sorted_nodes()]
 
     world.deploy(service_spec("box", runtime=RuntimeKind.DOCKER, image="box"))
     world.wait(5_000)
-    assert ["its engine fails"] * 3 == [one.why_unhealthy for one in world.view.sorted_nodes()]
+    assert ["its engine fails"] * 3 == [node.why_unhealthy for node in world.view.sorted_nodes()]
 
 
 def test_plain_processes_stay_and_start_on_a_node_whose_engine_is_missing():
@@ -165,4 +165,4 @@ def test_plain_processes_stay_and_start_on_a_node_whose_engine_is_missing():
 
     assert world.view.nodes[A.id].is_unhealthy
     assert before.items() <= world.running().items()
-    assert ["api", "web"] == sorted(one.service_name for one in world.view.tasks_on(A.id))
+    assert ["api", "web"] == sorted(task.service_name for task in world.view.tasks_on(A.id))

@@ -15,7 +15,7 @@ BACK = NodeEvent(at_ms=1, event="restarting")
 def _noted(before: Node, state: NodeState, message: str = "") -> list[str]:
     """The events that a verdict on the node sets off."""
     verdict = SetNodeState(node_id=before.id, state=state, message=message)
-    return [one.event for one in node_events(view([before]), [verdict])]
+    return [command.event for command in node_events(view([before]), [verdict])]
 
 
 def test_a_node_that_goes_down_restarts_or_returns_is_noted_and_short_silence_is_not() -> None:

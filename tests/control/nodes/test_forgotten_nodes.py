@@ -12,7 +12,7 @@ DEAD = evolve(node("w1", state=NodeState.DOWN), role=NodeRole.WORKER, since_ms=N
 
 
 def names(state, after_ms=DAY_MS, now_ms=NOW_MS):
-    return [one.name for one in forgettable(state, after_ms, now_ms)]
+    return [node.name for node in forgettable(state, after_ms, now_ms)]
 
 
 def test_a_worker_is_forgotten_once_it_was_down_for_long():

@@ -19,24 +19,24 @@ def _passed(before: View, silent: dict[str, int], at_ms: int) -> View:
 
 
 def _down(at: View) -> list[str]:
-    return [one.name for one in at.sorted_nodes() if one.state is NodeState.DOWN]
+    return [node.name for node in at.sorted_nodes() if node.state is NodeState.DOWN]
 
 
 def _cut(count: int) -> View:
     """Ten nodes with a task each, so many of them silent for five seconds and held."""
-    tasks = [task(WEB, slot, one) for slot, one in enumerate(N, 1)]
-    return _passed(view(N, [WEB], tasks), {one.name: 5_000 for one in N[:count]}, NOW_MS)
+    tasks = [task(WEB, slot, node) for slot, node in enumerate(N, 1)]
+    return _passed(view(N, [WEB], tasks), {node.name: 5_000 for node in N[:count]}, NOW_MS)
 
 
 def test_no_task_is_given_up_while_most_nodes_are_silent() -> None:
     held = _cut(6)
-    assert [one.name for one in held.sorted_nodes() if one.held_since_ms] == [
-        one.name for one in sorted(N[:6], key=lambda one: one.name)
+    assert [node.name for node in held.sorted_nodes() if node.held_since_ms] == [
+        node.name for node in sorted(N[:6], key=lambda each_node: each_node.name)
     ]
-    assert {one.node_id for one in held.tasks.values() if one.is_live} == {one.id for one in N}
+    assert {task.node_id for task in held.tasks.values() if task.is_live} == {node.id for node in N}
     for silent_ms in (60_000, 299_999):
         at_ms = NOW_MS + silent_ms - 5_000
-        assert _passed(held, {one.name: silent_ms for one in N[:6]}, at_ms) == held
+        assert _passed(held, {node.name: silent_ms for node in N[:6]}, at_ms) == held
 
 
 def test_it_is_told_while_it_is_on() -> None:
@@ -50,9 +50,9 @@ def test_it_is_told_while_it_is_on() -> None:
 
 def test_when_they_are_back_nothing_has_happened() -> None:
     back = _passed(_cut(6), {}, NOW_MS + 60_000)
-    assert {one.state for one in back.nodes.values()} == {NodeState.READY}
-    assert {one.held_since_ms for one in back.nodes.values()} == {0}
-    assert len([one for one in back.tasks.values() if one.is_live]) == 10
+    assert {node.state for node in back.nodes.values()} == {NodeState.READY}
+    assert {node.held_since_ms for node in back.nodes.values()} == {0}
+    assert len([task for task in back.tasks.values() if task.is_live]) == 10
     assert len(back.tasks) == 10
 
 
@@ -77,16 +77,16 @@ def test_a_majority_that_is_gone_for_good_is_given_up_one_at_a_time() -> None:
     at, downs, at_ms = _cut(6), list[tuple[str, int]](), NOW_MS + 290_000
     while len(downs) < 6:
         at_ms += 1_000
-        silent = {one.name: at_ms - NOW_MS + 5_000 for one in N[:6]}
+        silent = {node.name: at_ms - NOW_MS + 5_000 for node in N[:6]}
         before, at = at, _passed(at, silent, at_ms)
         downs += [(name, at_ms - NOW_MS) for name in _down(at) if name not in _down(before)]
     waits = [waited_ms for _, waited_ms in downs]
     assert waits == [295_000 + 60_000 * number for number in range(6)]
-    assert all(one.status.state.is_terminal for one in at.tasks.values() if not one.is_live)
+    assert all(task.status.state.is_terminal for task in at.tasks.values() if not task.is_live)
     # Nobody is silent any more who is not down: it is over, and the next loss is an ordinary one.
     at = _passed(at, dict.fromkeys(["n1", "n2", "n3", "n4", "n5", "n6"], 10**6), at_ms + 1_000)
-    assert {one.held_since_ms for one in at.nodes.values()} == {0}
-    decision = decided(at, silent={one.name: 4_000 for one in N[:7]}, now_ms=at_ms + 2_000)
+    assert {node.held_since_ms for node in at.nodes.values()} == {0}
+    decision = decided(at, silent={node.name: 4_000 for node in N[:7]}, now_ms=at_ms + 2_000)
     assert [(c.node_id, c.state) for c in of_kind(decision, SetNodeState)] == [
         (N[6].id, NodeState.DOWN)
     ]

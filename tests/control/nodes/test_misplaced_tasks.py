@@ -76,7 +76,9 @@ def test_a_task_that_stayed_leaves_as_soon_as_a_suitable_node_has_capacity() -> 
     reports = (TaskReport(task_id=TaskId("other-1"), status=ended),)
     after = commit(before, ReportTasks(node_id=small.id, reports=reports))
     created = of_kind(decided(after.view, dirty=after.changed), CreateTask)
-    assert {web.id: small.id, other.id: N1.id} == {one.service_id: one.node_id for one in created}
+    assert {web.id: small.id, other.id: N1.id} == {
+        task.service_id: task.node_id for task in created
+    }
 
 
 def test_a_task_stays_if_its_node_gets_the_label_back() -> None:

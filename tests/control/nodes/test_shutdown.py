@@ -28,8 +28,10 @@ START_FIRST = UpdatePolicy(order=UpdateOrder.START_FIRST)
 PORTS = (Port(published=8080, target=80, is_ingress=True),)
 
 
-def shutting_down(before: View, one: Node = N1) -> View:
-    return commit(before, AnnounceShutdown(node_id=one.id, incarnation=one.incarnation)).view
+def shutting_down(before: View, each_node: Node = N1) -> View:
+    return commit(
+        before, AnnounceShutdown(node_id=each_node.id, incarnation=each_node.incarnation)
+    ).view
 
 
 def returned(before: View) -> View:
@@ -53,7 +55,7 @@ def test_all_replicas_start_elsewhere_at_once_and_the_old_ones_run_on() -> None:
     web = service("web", replicas=3, update=START_FIRST)
     before = shutting_down(view([N1, N2], [web], [task(web, slot, N1) for slot in (1, 2, 3)]))
     decision = decided(before)
-    assert 3 * [N2.id] == [one.node_id for one in of_kind(decision, CreateTask)]
+    assert 3 * [N2.id] == [command.node_id for command in of_kind(decision, CreateTask)]
     assert [] == of_kind(decision, SetDesired)
     moving = carried_out(before, decision)
     assert () == decided(moving).commands
@@ -65,8 +67,8 @@ def test_all_replicas_start_elsewhere_at_once_and_the_old_ones_run_on() -> None:
 def test_a_service_that_stops_first_never_runs_twice_and_moves_in_turns() -> None:
     web = service("web", replicas=2)
     decision = decided(shutting_down(view([N1, N2], [web], [task(web, 1, N1), task(web, 2, N1)])))
-    assert ["web-1"] == [one.task_id for one in of_kind(decision, SetDesired)]
-    assert [DesiredState.READY] == [one.desired for one in of_kind(decision, CreateTask)]
+    assert ["web-1"] == [command.task_id for command in of_kind(decision, SetDesired)]
+    assert [DesiredState.READY] == [command.desired for command in of_kind(decision, CreateTask)]
 
 
 @pytest.mark.parametrize(
@@ -89,10 +91,10 @@ def test_hosts_that_shut_down_together_do_not_wait_for_each_other() -> None:
     web = service("web", replicas=2, update=START_FIRST)
     first = passed(shutting_down(view([N1, N2], [web], [task(web, 1, N1), task(web, 2, N2)])))
     both = passed(shutting_down(first, N2))
-    [successor] = (one for one in both.tasks_on(N2.id) if one.slot == 1)
+    [successor] = (task for task in both.tasks_on(N2.id) if task.slot == 1)
     assert not successor.is_live
     assert ([], ["web.1"]) == (awaited_tasks(both, N1.id), awaited_tasks(both, N2.id))
-    assert all(both.tasks[one].is_live for one in ("web-1", "web-2"))
+    assert all(both.tasks[name].is_live for name in ("web-1", "web-2"))
 
 
 def test_a_task_that_found_no_other_host_stays_once_its_host_is_back() -> None:
@@ -107,7 +109,7 @@ def test_the_return_ends_the_shutdown_and_keeps_the_availability(
 ) -> None:
     away = shutting_down(view([evolve(N1, availability=availability)]))
     back = returned(away)
-    rows = [one.nodes[N1.id] for one in (away, back)]
+    rows = [view.nodes[N1.id] for view in (away, back)]
     assert [True, False] == [row.is_shutting_down for row in rows]
     assert {availability} == {row.availability for row in rows}
     late = commit(back, AnnounceShutdown(node_id=N1.id, incarnation=N1.incarnation))
@@ -120,11 +122,11 @@ def test_a_host_that_has_shut_down_is_waited_for_and_says_so() -> None:
     end = AnnounceRestart(node_id=N1.id, incarnation=N1.incarnation, restart_ms=300_000)
     ended = commit(going, end).view
     decision = decided(ended, silent={"n1": 200_000})
-    assert ["shut down"] == [one.event for one in node_events(ended, decision.commands)]
+    assert ["shut down"] == [command.event for command in node_events(ended, decision.commands)]
     off = carried_out(ended, decision)
     row = off.nodes[N1.id]
     assert (NodeState.SUSPECT, "shut down") == (row.state, state_in_words(row))
-    assert ["shutting down", "shut down"] == [one.event for one in node_past(row)]
+    assert ["shutting down", "shut down"] == [event.event for event in node_past(row)]
     assert while_silent(off, row, off.tasks["db-1"], NOW_MS) == (
         "its host has shut down; it starts again with n1, because its volume data is there"
     )
@@ -145,12 +147,12 @@ def test_the_host_gets_traffic_only_until_another_task_is_ready(
     old = task(web, 1, N1, id="old", health=Health.HEALTHY)
     new = task(web, 1, N2, state, id="new", health=health)
     reports = endpoint_reports(shutting_down(view([N1, N2], [web], [old, new])), web.id)
-    assert [serving] == [one.task_id for one in reports if one.gets_traffic]
+    assert [serving] == [report.task_id for report in reports if report.gets_traffic]
 
 
 def test_a_task_from_before_the_reboot_gets_traffic_only_once_it_is_reported_again() -> None:
     def serving(now: View) -> set[str]:
-        return {one.task_id for one in endpoint_reports(now, web.id) if one.gets_traffic}
+        return {report.task_id for report in endpoint_reports(now, web.id) if report.gets_traffic}
 
     web = service("web", mode=Mode.GLOBAL, ports=PORTS)
     old, other = (task(web, 0, on, id=on.name, health=Health.HEALTHY) for on in (N1, N2))

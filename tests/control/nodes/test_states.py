@@ -22,17 +22,17 @@ def _verdicts(decision: Decision) -> dict[NodeId, tuple[NodeState, str]]:
 
 
 def _judged(
-    one: Node, *, silent_ms: int | None, observing_ms: int = 1_000_000, incarnation: int = 1
+    each_node: Node, *, silent_ms: int | None, observing_ms: int = 1_000_000, incarnation: int = 1
 ) -> Decision:
-    silent = {} if silent_ms is None else {one.id: silent_ms}
-    incarnations = {one.id: incarnation}
+    silent = {} if silent_ms is None else {each_node.id: silent_ms}
+    incarnations = {each_node.id: incarnation}
     liveness = Liveness(silent_ms=silent, observing_ms=observing_ms, incarnations=incarnations)
-    return decide(view([one]), frozenset(), liveness, LivenessPolicy(), NOW_MS)
+    return decide(view([each_node]), frozenset(), liveness, LivenessPolicy(), NOW_MS)
 
 
 def test_a_node_is_ready_as_soon_as_it_is_heard() -> None:
-    for one in (UNKNOWN, DOWN):
-        assert _verdicts(_judged(one, silent_ms=0)) == {one.id: (NodeState.READY, "")}
+    for each_node in (UNKNOWN, DOWN):
+        assert _verdicts(_judged(each_node, silent_ms=0)) == {each_node.id: (NodeState.READY, "")}
 
 
 def test_a_node_is_down_after_four_seconds_of_silence() -> None:
@@ -226,7 +226,7 @@ def test_a_node_that_was_down_twice_is_trusted_at_once() -> None:
 
 def test_the_third_time_within_ten_minutes_it_must_stay_up_first_and_ever_longer() -> None:
     waits = {
-        n: (one.trusted_at_ms - at_ms) for n in range(3, 12) for one, at_ms in [_flapped(n, 9)]
+        n: (node.trusted_at_ms - at_ms) for n in range(3, 12) for node, at_ms in [_flapped(n, 9)]
     }
     assert waits == {
         3: 10_000, 4: 20_000, 5: 40_000, 6: 80_000, 7: 160_000, 8: 320_000,

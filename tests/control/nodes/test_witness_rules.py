@@ -17,7 +17,7 @@ from tests.forecast.test_verdicts import judged, with_db
 from tests.support.builders import node, service_spec, view
 from tests.support.standby_world import A, B, StandbyWorld
 
-FIRST, SECOND = (evolve(one, role=NodeRole.MANAGER) for one in (A, B))
+FIRST, SECOND = (evolve(node, role=NodeRole.MANAGER) for node in (A, B))
 PLAIN = node("z", role=NodeRole.MANAGER)
 WITNESS = evolve(PLAIN, description=evolve(PLAIN.description, runtimes=(), is_witness=True))
 
@@ -47,7 +47,7 @@ def test_a_leader_with_a_bad_link_does_not_choose_the_witness():
 def test_a_global_service_has_no_slot_on_the_witness():
     world = StandbyWorld(FIRST, SECOND, WITNESS)
     world.deploy(service_spec("agent", mode=Mode.GLOBAL))
-    assert [FIRST.id, SECOND.id] == sorted(one.node_id for one in world.view.tasks.values())
+    assert [FIRST.id, SECOND.id] == sorted(task.node_id for task in world.view.tasks.values())
     assert ["all is well", "3 of 3 nodes ready (z is a witness), 1 service"] == summary(
         world.view, (), world.now_ms
     )

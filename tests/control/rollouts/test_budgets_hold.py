@@ -227,15 +227,17 @@ class BudgetsHold(RuleBasedStateMachine):
     def teardown(self) -> None:
         """With all nodes there and nobody above them, all services are whole again."""
         world = self.world
-        for one in NODES:
-            world.revive(one)
-            world.propose(UpdateNode(node_id=one.id, availability=Availability.ACTIVE))
+        for each_node in NODES:
+            world.revive(each_node)
+            world.propose(UpdateNode(node_id=each_node.id, availability=Availability.ACTIVE))
         boss = world.view.service_named("boss")
         if boss is not None:
             world.propose(ScaleService(service_id=boss.id, replicas=0))
         for _ in range(10):
             world.settle()
-            paused = [one for one in world.view.rollouts.values() if one.phase.is_paused]
+            paused = [
+                rollout for rollout in world.view.rollouts.values() if rollout.phase.is_paused
+            ]
             world.now_ms += 1
             for rollout in paused:
                 world.propose(ResumeRollout(service_id=rollout.service_id))

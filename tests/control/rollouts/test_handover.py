@@ -131,7 +131,7 @@ def test_without_a_health_check_the_only_old_task_has_the_traffic_during_monitor
     def reached():
         view = web.world.view
         endpoints = filter(None, (endpoint_of(view, task) for task in view.tasks_of(web.id)))
-        return [view.tasks[one.task_id].revision for one in chosen(endpoints)]
+        return [view.tasks[endpoint.task_id].revision for endpoint in chosen(endpoints)]
 
     web.release()
     web.report(web.new(), TaskState.RUNNING)

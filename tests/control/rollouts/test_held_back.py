@@ -35,7 +35,7 @@ def reserving(spec, gibibytes):
 def _held_up(*specs):
     """Return a world in which the last of these services has a release that fits nowhere."""
     world = StandbyWorld(A, B)
-    world.deploy(*(reserving(one, 1) for one in specs))
+    world.deploy(*(reserving(spec, 1) for spec in specs))
     world.deploy(reserving(specs[-1], 9))
     assert ["a: 1"] * len(specs) == _serving(world)
     return world
@@ -43,9 +43,11 @@ def _held_up(*specs):
 
 def _serving(world):
     """Return the node and the revision of each running task."""
-    tasks = sorted(world.view.tasks.values(), key=lambda one: one.service_name)
-    running = (one for one in tasks if one.status.state is TaskState.RUNNING)
-    return [f"{world.view.nodes[one.node_id].name}: {one.revision}" for one in running]
+    tasks = sorted(world.view.tasks.values(), key=lambda task: task.service_name)
+    running = (task for task in tasks if task.status.state is TaskState.RUNNING)
+    return [
+        f"{world.view.nodes[container.node_id].name}: {container.revision}" for container in running
+    ]
 
 
 def _report(world, state, **details):

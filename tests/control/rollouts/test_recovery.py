@@ -115,12 +115,12 @@ def test_a_migration_is_rolled_out_only_when_it_has_completed(action) -> None:
         shop.do(PutService(spec=evolve(service_spec("web", command=(version,)), depends_on=needed)))
 
     def migration_ends(state: TaskState) -> None:
-        [task] = (one for one in shop.view.tasks_of(migrate_id) if one.is_live)
+        [task] = (task for task in shop.view.tasks_of(migrate_id) if task.is_live)
         shop.report(task, state)
         work(shop, 10)
 
     def phases() -> list[RolloutPhase]:
-        return [shop.view.rollouts[one].phase for one in (migrate_id, web_id)]
+        return [shop.view.rollouts[service_id].phase for service_id in (migrate_id, web_id)]
 
     deploy("a")
     migrate_id, web_id = (shop.view.find_service(name).id for name in ("migrate", "web"))

@@ -83,16 +83,16 @@ def test_a_revision_that_keeps_failing_leaves_the_other_slots_alone() -> None:
     world.propose(PutService(spec=service_spec("web", replicas=3, command=("false",))))
     for _ in range(60):
         world.control()
-        for one in world.movable():
-            world.step(one)
-        for one in world.view.tasks.values():
-            if one.revision == 2 and one.status.state is TaskState.RUNNING:
+        for each_task in world.movable():
+            world.step(each_task)
+        for each_task in world.view.tasks.values():
+            if each_task.revision == 2 and each_task.status.state is TaskState.RUNNING:
                 world.now_ms += 1_500
-                world.report(one, TaskState.FAILED)
+                world.report(each_task, TaskState.FAILED)
         world.now_ms += 500
     [web] = world.view.sorted_services()
-    old = [one for one in world.view.tasks_of(web.id) if one.is_healthy and one.revision == 1]
-    assert [one.slot for one in old] == [2, 3]
+    old = [task for task in world.view.tasks_of(web.id) if task.is_healthy and task.revision == 1]
+    assert [task.slot for task in old] == [2, 3]
     world.propose(PutService(spec=service_spec("web", replicas=3, command=("true",))))
     world.settle()
     [web] = world.view.sorted_services()

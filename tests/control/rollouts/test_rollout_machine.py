@@ -116,7 +116,9 @@ def test_a_rollout_that_goes_on_is_over_though_what_fails_is_tried_again_beside_
     shop.report(first, TaskState.FAILED, message="no such file")
     shop.until(lambda: any(task.slot != first.slot for task in shop.of_revision(2)))
     [second] = [task for task in shop.of_revision(2) if task.slot != first.slot]
-    shop.until(lambda: any(one.is_live and one.slot == first.slot for one in shop.of_revision(2)))
+    shop.until(
+        lambda: any(task.is_live and task.slot == first.slot for task in shop.of_revision(2))
+    )
     shop.report(second, TaskState.FAILED, message="no such file")
     shop.control()
     assert shop.is_at(RolloutPhase.COMPLETED)
@@ -199,7 +201,7 @@ def test_a_task_lost_with_its_node_speaks_against_no_revision() -> None:
     shop.deploy("b")
     shop.until(lambda: 2 in shop.running())
     [new] = shop.of_revision(2)
-    shop.kill(next(one for one in NODES if one.id == new.node_id))
+    shop.kill(next(node for node in NODES if node.id == new.node_id))
     shop.ends()
     assert (shop.rollout.phase, shop.running()) == (RolloutPhase.COMPLETED, [2, 2, 2])
 
@@ -390,10 +392,10 @@ def test_a_slot_with_two_tasks_on_a_suspect_node_still_has_its_turn() -> None:
     shop.deploy("b")
     shop.until_begun(1)
     [new] = shop.of_revision(2)
-    shop.kill(next(one for one in NODES if one.id == new.node_id))
+    shop.kill(next(node for node in NODES if node.id == new.node_id))
     shop.now_ms += 3_000
     shop.control()
-    assert [new.id] == [one.id for one in shop.of_revision(2)], "no other slot has two tasks too"
+    assert [new.id] == [task.id for task in shop.of_revision(2)], "no other slot has two tasks too"
     shop.now_ms += 3_000
     shop.ends()
     assert (shop.rollout.phase, shop.running()) == (RolloutPhase.COMPLETED, [2, 2])

@@ -240,19 +240,21 @@ class RolloutsHold(RuleBasedStateMachine):
     def teardown(self) -> None:
         """Hosts are healed and rollouts resumed: each comes to its end, and everything runs."""
         world = self.world
-        for one in NODES:
-            world.revive(one)
+        for each_node in NODES:
+            world.revive(each_node)
         for _ in range(20):
             for task in self._running():
                 self.world.report(task, TaskState.RUNNING, health=Health.HEALTHY)
             world.settle()
-            paused = [one for one in world.view.rollouts.values() if one.phase.is_paused]
+            paused = [
+                rollout for rollout in world.view.rollouts.values() if rollout.phase.is_paused
+            ]
             if not paused:
                 break
             world.now_ms += 1
             for rollout in paused:
                 world.propose(ResumeRollout(service_id=rollout.service_id))
-        assert not [one for one in world.view.rollouts.values() if not _is_over(one)]
+        assert not [rollout for rollout in world.view.rollouts.values() if not _is_over(rollout)]
         for service in world.view.sorted_services():
             wanted = len(NODES) if service.spec.mode is Mode.GLOBAL else service.spec.replicas
             assert len(world.healthy(service)) == wanted

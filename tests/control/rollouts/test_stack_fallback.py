@@ -34,7 +34,9 @@ def work(world, steps=12):
 
 
 def end(world, name, state, reason=Reason.NONE):
-    [task] = [one for one in world.view.tasks.values() if one.is_live and one.service_name == name]
+    [task] = [
+        task for task in world.view.tasks.values() if task.is_live and task.service_name == name
+    ]
     world.now_ms += 100
     world.report(task, state, reason)
     work(world)
@@ -63,7 +65,7 @@ def test_a_migration_on_a_lost_node_fails_the_release_instead_of_holding_it():
     work(world, 50)
     deploy(world, "b")
     [task] = [
-        one for one in world.view.tasks_of(world.view.service_ids["shop_migrate"]) if one.is_live
+        task for task in world.view.tasks_of(world.view.service_ids["shop_migrate"]) if task.is_live
     ]
     world.kill(world.view.nodes[task.node_id])
     work(world, 80)

@@ -48,8 +48,8 @@ def settled(view: View, *specs: ServiceSpec) -> View:
 
 
 def runs(view: View) -> list[tuple[str, str]]:
-    tasks = (one for one in view.tasks.values() if one.status.state is TaskState.RUNNING)
-    return sorted((str(one.node_id)[2:], str(view.spec_of(one).task.image)) for one in tasks)
+    tasks = (task for task in view.tasks.values() if task.status.state is TaskState.RUNNING)
+    return sorted((str(task.node_id)[2:], str(view.spec_of(task).task.image)) for task in tasks)
 
 
 @pytest.mark.parametrize(
@@ -95,8 +95,8 @@ def test_only_transitions_are_events() -> None:
     before = two_nodes()
     view = reported(reported(reported(before, "n1", LOW), "n1", LOW, "app:1"), "n1")
     expected = [f"disk low: {LOW}", "disk ok"]
-    assert expected == [one.words for one in event_history.changes(before, view)]
-    assert expected == [one.words for one in event_history.past(view) if "disk" in one.event]
+    assert expected == [event.words for event in event_history.changes(before, view)]
+    assert expected == [event.words for event in event_history.past(view) if "disk" in event.event]
 
 
 def test_node_ls_and_doctor_name_a_low_node() -> None:

@@ -153,9 +153,9 @@ def test_a_rollout_gets_through_whatever_its_order(order: UpdateOrder) -> None:
     world.propose(PutService(spec=evolve(spec, task=evolve(spec.task, command=("other",)))))
     world.settle()
     row = world.view.find_service("web")
-    live = [one for one in world.view.tasks_of(row.id) if one.is_live]
-    zones = Counter(world.view.nodes[one.node_id].labels["zone"] for one in live if one.node_id)
-    assert {2} == {one.revision for one in live}
+    live = [task for task in world.view.tasks_of(row.id) if task.is_live]
+    zones = Counter(world.view.nodes[task.node_id].labels["zone"] for task in live if task.node_id)
+    assert {2} == {task.revision for task in live}
     assert 5 == len(live)
     assert 1 >= abs(zones["a"] - zones["b"])
 
@@ -183,8 +183,11 @@ def a_cluster(seed: int, members: int) -> View:
 def standing(now: View, web: Service) -> Counter[str]:
     """The service's tasks by the zones that have a ready node."""
     zones = Counter({n.labels["zone"]: 0 for n in now.nodes.values() if n.state is NodeState.READY})
-    for one in now.tasks_of(web.id):
-        if one.node_id is not None and (zone := now.nodes[one.node_id].labels["zone"]) in zones:
+    for each_task in now.tasks_of(web.id):
+        if (
+            each_task.node_id is not None
+            and (zone := now.nodes[each_task.node_id].labels["zone"]) in zones
+        ):
             zones[zone] += 1
     return zones
 
@@ -200,9 +203,9 @@ def test_no_task_makes_a_zone_get_further_ahead_and_none_waits_without_need(befo
         assert count == was[zone] or count - min(now.values()) <= most
     if not after.unplaced:
         return
-    for one in after.nodes.values():
-        against = refusals(one, web.spec.task, load_of(after, one.id), "web")
-        zone = one.labels["zone"]
+    for each_node in after.nodes.values():
+        against = refusals(each_node, web.spec.task, load_of(after, each_node.id), "web")
+        zone = each_node.labels["zone"]
         assert against or now[zone] + 1 - min(now.values()) > most
 
 
@@ -218,5 +221,5 @@ def test_a_successor_starts_in_another_zone_if_its_own_has_no_capacity_for_both(
     nodes = [*zoned("a", cpus=1), node("roomy", cpus=4, labels={"zone": "b"})]
     first = UpdatePolicy(order=UpdateOrder.START_FIRST)
     web = service("web", replicas=2, revision=2, placement=even(), reservations=CPU, update=first)
-    tasks = [task(web, slot, one, revision=1) for slot, one in enumerate(nodes, 1)]
+    tasks = [task(web, slot, node, revision=1) for slot, node in enumerate(nodes, 1)]
     assert {"roomy": 1} == placed(view(nodes, [web], tasks), web)

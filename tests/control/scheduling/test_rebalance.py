@@ -23,7 +23,7 @@ N1, N2, N3 = node("n1"), node("n2"), node("n3")
 
 
 def moved(planned: View) -> list[tuple[str, NodeId, NodeId]]:
-    return [(one.task_id, one.source, one.target) for one in plan(planned, NOW_MS)]
+    return [(shift.task_id, shift.source, shift.target) for shift in plan(planned, NOW_MS)]
 
 
 def test_an_empty_node_gets_its_share() -> None:
@@ -34,7 +34,7 @@ def test_an_empty_node_gets_its_share() -> None:
 
 def test_services_of_one_task_are_spread_by_what_nodes_bear() -> None:
     services = [service(f"s{number}", replicas=1) for number in range(4)]
-    tasks = [task(one, 1, N1) for one in services]
+    tasks = [task(service, 1, N1) for service in services]
     shifts = moved(view([N1, N2], services, tasks))
     assert [(N1.id, N2.id)] * 2 == [(source, target) for _, source, target in shifts]
 
@@ -52,8 +52,8 @@ def test_no_task_moves_where_it_would_only_mirror_the_unevenness(memory_mib: int
     for base in range(30):
         counts = (base, base + 1, base + 1)
         services = [service(f"s{n}", replicas=1) for n in range(sum(counts))]
-        placed = [one for one, count in zip(nodes, counts, strict=True) for _ in range(count)]
-        tasks = [task(one, 1, where) for one, where in zip(services, placed, strict=True)]
+        placed = [node for node, count in zip(nodes, counts, strict=True) for _ in range(count)]
+        tasks = [task(service, 1, where) for service, where in zip(services, placed, strict=True)]
         assert moved(view(nodes, services, tasks)) == [], counts
 
 
@@ -75,7 +75,7 @@ def test_labels_are_evened_out_before_nodes() -> None:
     web = service("web", replicas=4, placement=placement)
     tasks = [task(web, slot, zones[0 if slot < 3 else 1]) for slot in range(1, 5)]
     found = plan(view(zones, [web], tasks), NOW_MS)
-    assert {zones[2].id} == {one.target for one in found}
+    assert {zones[2].id} == {shift.target for shift in found}
     assert 2 == len(found)
 
 
@@ -88,7 +88,7 @@ def test_what_is_packed_global_rolled_out_broken_or_run_once_is_left_alone() -> 
         service("alone", replicas=4, stop_after_s=5.0),
         service("broken", replicas=4),
     ]
-    tasks = [task(one, slot, N1) for one in kinds for slot in range(1, 5)]
+    tasks = [task(kind, slot, N1) for kind in kinds for slot in range(1, 5)]
     tasks[-1] = evolve(tasks[-1], status=evolve(tasks[-1].status, state=TaskState.STARTING))
     assert moved(view([N1, N2], kinds, tasks)) == []
 
@@ -107,7 +107,7 @@ def test_a_task_whose_better_place_is_gone_stays() -> None:
     (first, _) = world.view.tasks.values()
     world.propose(MoveTasks(task_ids=(first.id,)))
     world.settle()
-    assert not any(one.leaves for one in world.view.tasks.values())
+    assert not any(task.leaves for task in world.view.tasks.values())
     assert first.id in world.view.tasks
     assert world.view.tasks[first.id].is_healthy
 
@@ -143,16 +143,16 @@ def test_rebalancing_comes_to_rest_and_takes_nothing_away(
     world.settle()
     world.propose(UpdateNode(node_id=absent.id, availability=Availability.ACTIVE))
     world.settle()
-    healthy = Counter(one.service_name for one in world.view.tasks.values() if one.is_healthy)
+    healthy = Counter(task.service_name for task in world.view.tasks.values() if task.is_healthy)
     for _ in range(20):
         shifts = plan(world.view, world.now_ms)
         if not shifts:
             break
-        world.propose(MoveTasks(task_ids=tuple(one.task_id for one in shifts)))
+        world.propose(MoveTasks(task_ids=tuple(shift.task_id for shift in shifts)))
         world.settle()
     assert plan(world.view, world.now_ms) == ()
     assert healthy == Counter(
-        one.service_name for one in world.view.tasks.values() if one.is_healthy
+        task.service_name for task in world.view.tasks.values() if task.is_healthy
     )
 
 

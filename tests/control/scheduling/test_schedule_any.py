@@ -74,7 +74,9 @@ def a_cluster(seed: int, members: int, kinds: int) -> View:
     """
     chance = random.Random(seed)
     asked = [a_service(chance, name) for name in NAMES[:kinds]]
-    waiting = [task(one, slot) for one in asked for slot in range(1, one.spec.replicas + 1)]
+    waiting = [
+        task(service, slot) for service in asked for slot in range(1, service.spec.replicas + 1)
+    ]
     return view([a_node(chance, number) for number in range(members)], asked, waiting)
 
 
@@ -118,12 +120,12 @@ def test_who_is_left_waiting_is_refused_by_every_node(before: View) -> None:
     state = placed(before)
     after = state.view
     last = max(before.services)
-    for one in unplaced_tasks(after):
-        if one.service_id != last:
+    for each_task in unplaced_tasks(after):
+        if each_task.service_id != last:
             continue  # what is placed after it may have made the company that it missed
-        spec = after.spec_of(one).task
+        spec = after.spec_of(each_task).task
         for other in after.nodes.values():
-            assert refusals(other, spec, load_of(after, other.id), one.service_name)
+            assert refusals(other, spec, load_of(after, other.id), each_task.service_name)
 
 
 @given(clusters, st.integers(0, 1 << 32))
@@ -150,7 +152,7 @@ def test_spread_differs_by_at_most_one_where_nothing_else_decides(
     busy = [task(other, slot, members[0]) for slot in range(1, elsewhere + 1)]
     waiting = [task(web, slot) for slot in range(1, replicas + 1)]
     after = placed(view(members, [web, other], [*busy, *waiting])).view
-    on = Counter(one.node_id for one in after.tasks_of(web.id))
+    on = Counter(task.node_id for task in after.tasks_of(web.id))
     each = [on[member.id] for member in members]
     assert sum(each) == replicas
     assert max(each) - min(each) <= 1
@@ -170,10 +172,10 @@ def test_what_is_kept_of_loads_is_what_counting_gives(
         for node_id in now.nodes:
             taken = load_of(pass_state.view, node_id)
             assert in_order(pass_state.load_of(node_id)) == in_order(taken)
-        bound = [one for one in pass_state.view.tasks.values() if one.node_id is not None]
+        bound = [task for task in pass_state.view.tasks.values() if task.node_id is not None]
         moved = [evolve(t, status=evolve(t.status, state=state)) for t in bound[::2]]
-        rows = {one.id: one for one in (*pass_state.view.tasks.values(), *moved)}
-        changed = pass_state.changed | {(Table.TASKS, one.id) for one in moved}
+        rows = {task.id: task for task in (*pass_state.view.tasks.values(), *moved)}
+        changed = pass_state.changed | {(Table.TASKS, task.id) for task in moved}
         now = build_view(
             evolve(View(), index=now.index, term=now.term, clock_ms=now.clock_ms),
             nodes=now.nodes.values(),

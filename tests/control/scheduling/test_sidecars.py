@@ -32,8 +32,8 @@ def sidecar(name: str = "client", of: str = "vpn", **fields: Any) -> Service:
     return service(name, network_service=of, depends_on=waits, **fields)
 
 
-def beside(one: Task, main: Task) -> Task:
-    return evolve(one, network_task=main.id)
+def beside(each_task: Task, main: Task) -> Task:
+    return evolve(each_task, network_task=main.id)
 
 
 VPN, CLIENT = service("vpn"), sidecar()
@@ -47,40 +47,48 @@ def run(before: View, **silent: int) -> View:
     for _ in range(50):
         decision = decided(before, silent=silent)
         after = carried_out(before, decision) if decision.commands else before
-        rows = [one for one in after.tasks.values() if _acted(after, one, silent) != one]
+        rows = [task for task in after.tasks.values() if _acted(after, task, silent) != task]
         if not decision.commands and not rows:
             return after
-        before = with_rows(after, *(_acted(after, one, silent) for one in rows))
+        before = with_rows(after, *(_acted(after, task, silent) for task in rows))
     raise AssertionError(f"does not settle: {decision.commands}")
 
 
-def _acted(after: View, one: Task, silent: dict[str, int]) -> Task:
-    state = one.status.state
-    if one.node_id is None or state.is_terminal or after.nodes[one.node_id].name in silent:
-        return one
-    if one.desired > DesiredState.RUNNING:
+def _acted(after: View, each_task: Task, silent: dict[str, int]) -> Task:
+    state = each_task.status.state
+    if (
+        each_task.node_id is None
+        or state.is_terminal
+        or after.nodes[each_task.node_id].name in silent
+    ):
+        return each_task
+    if each_task.desired > DesiredState.RUNNING:
         state = TaskState.SHUTDOWN
-    elif one.desired is DesiredState.RUNNING:
+    elif each_task.desired is DesiredState.RUNNING:
         state = TaskState.RUNNING
-    started_at_ms = one.status.started_at_ms or one.created_at_ms
-    return evolve(one, status=evolve(one.status, state=state, started_at_ms=started_at_ms))
+    started_at_ms = each_task.status.started_at_ms or each_task.created_at_ms
+    return evolve(
+        each_task, status=evolve(each_task.status, state=state, started_at_ms=started_at_ms)
+    )
 
 
 def places(after: View) -> dict[str, str]:
     """The nodes of the live tasks, by service and slot; each sidecar must have a live main
     container on its node."""
     found = {}
-    for one in after.tasks.values():
-        if one.is_live and one.node_id is not None:
-            found[f"{one.service_name}.{one.slot}"] = after.nodes[one.node_id].name
-            if one.network_task is not None:
-                main = after.tasks[one.network_task]
-                assert (main.is_live, main.node_id) == (True, one.node_id)
+    for each_task in after.tasks.values():
+        if each_task.is_live and each_task.node_id is not None:
+            found[f"{each_task.service_name}.{each_task.slot}"] = after.nodes[
+                each_task.node_id
+            ].name
+            if each_task.network_task is not None:
+                main = after.tasks[each_task.network_task]
+                assert (main.is_live, main.node_id) == (True, each_task.node_id)
     return found
 
 
-def ended(one: Task) -> Task:
-    return evolve(one, status=evolve(one.status, state=TaskState.FAILED))
+def ended(each_task: Task) -> Task:
+    return evolve(each_task, status=evolve(each_task.status, state=TaskState.FAILED))
 
 
 def labelled(of: Node, **labels: str) -> Node:
@@ -122,7 +130,7 @@ def test_slots_pair_up_after_the_first_service_was_scaled_down() -> None:
     """Else the slots of the fullest node go first."""
     vpn, client = service("vpn", replicas=2), sidecar(replicas=2)
     mains = [task(vpn, 1, N1), task(vpn, 2, N1), task(vpn, 3, N2)]
-    rows = [beside(task(client, one.slot, N1), one) for one in mains[:2]]
+    rows = [beside(task(client, main.slot, N1), main) for main in mains[:2]]
     assert {"vpn.1", "vpn.2", "client.1", "client.2"} == places(
         run(view([N1, N2], [vpn, client], [*mains, *rows]))
     ).keys()
@@ -143,7 +151,7 @@ def test_those_of_a_global_service_pair_up_by_node() -> None:
     vpn, client = service("vpn", mode=Mode.GLOBAL), sidecar(mode=Mode.GLOBAL)
     after = run(view([N1, N2], [vpn, client]))
     places(after)
-    assert [N1.id, N2.id] == sorted(one.node_id or "" for one in after.tasks_of(client.id))
+    assert [N1.id, N2.id] == sorted(task.node_id or "" for task in after.tasks_of(client.id))
 
 
 def test_the_first_takes_a_node_that_suits_both() -> None:
@@ -188,7 +196,7 @@ def test_a_global_service_follows_one_that_is_on_some_nodes_only() -> None:
     vpn = service("vpn", mode=Mode.GLOBAL, constraints=(SSD,))
     client = sidecar(mode=Mode.GLOBAL)
     after = run(view([N1, N2, labelled(N3, disk="ssd")], [vpn, client]))
-    assert [N3.id] == [one.node_id for one in after.tasks_of(client.id)]
+    assert [N3.id] == [task.node_id for task in after.tasks_of(client.id)]
     assert (1, 1) == (why(after, client, NOW_MS).desired, why(after, client, NOW_MS).healthy)
 
 
@@ -198,8 +206,8 @@ def test_a_global_service_is_also_where_its_sidecar_is_not() -> None:
     before = run(view([N1, labelled(N2, disk="ssd")], [vpn, client]))
     new = evolve(vpn.spec, task=evolve(vpn.spec.task, command=("new",)))
     after = run(commit(before, PutService(spec=new)).view)
-    renewed = [one for one in after.tasks_of(vpn.id) if one.is_live and one.revision == 2]
-    assert [N1.id, N2.id] == sorted(one.node_id or "" for one in renewed)
+    renewed = [task for task in after.tasks_of(vpn.id) if task.is_live and task.revision == 2]
+    assert [N1.id, N2.id] == sorted(task.node_id or "" for task in renewed)
 
 
 def test_why_says_what_it_waits_for() -> None:
@@ -230,9 +238,11 @@ def test_it_is_renewed_when_the_other_one_crashed() -> None:
     assert DesiredState.SHUTDOWN is after.tasks[CLIENT_TASK.id].desired
 
 
-def started(one: Task, at_ms: int, since_ms: int) -> Task:
+def started(each_task: Task, at_ms: int, since_ms: int) -> Task:
     """A task whose container began then, and which has run since."""
-    return evolve(one, status=evolve(one.status, started_at_ms=at_ms, since_ms=since_ms))
+    return evolve(
+        each_task, status=evolve(each_task.status, started_at_ms=at_ms, since_ms=since_ms)
+    )
 
 
 @pytest.mark.parametrize(("main_ms", "is_renewed"), [(1_000, False), (1_999, False), (9_000, True)])
@@ -242,7 +252,7 @@ def test_it_is_renewed_when_the_other_container_was_restarted_in_place(
     main = started(VPN_TASK, main_ms, since_ms=2_000)
     before = view([N1], [VPN, CLIENT], [main, started(CLIENT_TASK, 3_000, since_ms=3_100)])
     decision = decided(before, dirty=frozenset({(Table.TASKS, VPN_TASK.id)}))
-    stopped = [one.task_id for one in of_kind(decision, SetDesired)]
+    stopped = [command.task_id for command in of_kind(decision, SetDesired)]
     assert stopped == ([CLIENT_TASK.id] if is_renewed else [])
     places(run(before))
 
@@ -256,7 +266,7 @@ def test_a_clock_that_was_set_back_is_no_restart() -> None:
 def test_it_is_looked_at_when_only_the_other_ones_row_changed() -> None:
     before = view([N1], [VPN, CLIENT], [ended(VPN_TASK), CLIENT_TASK])
     decision = decided(before, dirty=frozenset({(Table.TASKS, VPN_TASK.id)}))
-    stopped = [one.task_id for one in of_kind(decision, SetDesired)]
+    stopped = [command.task_id for command in of_kind(decision, SetDesired)]
     assert [CLIENT_TASK.id] == stopped
 
 
@@ -350,7 +360,7 @@ def test_data_elsewhere_are_told_with_the_command_that_brings_both_there() -> No
 def test_nothing_is_moved_unasked_that_shares_a_network() -> None:
     vpn, client = service("vpn", replicas=2), sidecar(replicas=2)
     mains = [task(vpn, slot, N1) for slot in (1, 2)]
-    rows = [beside(task(client, one.slot, N1), one) for one in mains]
+    rows = [beside(task(client, main.slot, N1), main) for main in mains]
     assert () == plan(view([N1, N2], [vpn, client], [*mains, *rows]), NOW_MS)
 
 

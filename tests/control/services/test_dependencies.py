@@ -225,7 +225,7 @@ def test_a_rollouts_deadline_begins_when_the_one_that_it_waits_for_is_over() -> 
         nodes=(N1, N2),
         services=(db, web),
         tasks=tasks,
-        revisions=tuple(r for one in rows.revisions.values() for r in one.values()),
+        revisions=tuple(r for table in rows.revisions.values() for r in table.values()),
         rollouts=(_rolling(web), evolve(_rolling(db), progressed_at_ms=late_ms)),
     )
     after = carried_out(both, decided(both, now_ms=late_ms), now_ms=late_ms)
@@ -313,7 +313,7 @@ def test_a_removed_stack_stops_in_the_opposite_order() -> None:
         nodes=(N1,),
         services=tuple(rows.values()),
         stacks=tuple(before.stacks.values()),
-        revisions=tuple(r for one in before.revisions.values() for r in one.values()),
+        revisions=tuple(r for table in before.revisions.values() for r in table.values()),
         tasks=[running(name) for name in rows],
     )
     view_ = commit(with_tasks, RemoveStack(name="s")).view
@@ -325,16 +325,16 @@ def test_a_removed_stack_stops_in_the_opposite_order() -> None:
             order.append(stopped)
         view_ = carried_out(view_, decision)
         ended = [
-            evolve(one, status=evolve(one.status, state=TaskState.SHUTDOWN))
-            if one.desired is DesiredState.REMOVE
-            else one
-            for one in view_.tasks.values()
+            evolve(task, status=evolve(task.status, state=TaskState.SHUTDOWN))
+            if task.desired is DesiredState.REMOVE
+            else task
+            for task in view_.tasks.values()
         ]
         view_ = build_view(
             view_,
             nodes=(N1,),
             tasks=ended,
-            revisions=tuple(r for one in view_.revisions.values() for r in one.values()),
+            revisions=tuple(r for table in view_.revisions.values() for r in table.values()),
         )
     assert [["s_plain-1", "s_web-1"], ["s_api-1"], ["s_db-1"]] == order
     last = decided(view_)

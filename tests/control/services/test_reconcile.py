@@ -151,11 +151,11 @@ def test_a_new_node_gets_its_task() -> None:
 
 
 def test_a_global_task_leaves_a_node_that_is_drained_or_no_longer_fits() -> None:
-    for one, fitting in (
+    for host, fitting in (
         (node("n1", availability=Availability.DRAIN), AGENT),
         (N1, service("agent", mode=Mode.GLOBAL, constraints=(SSD,))),
     ):
-        decision = decided(view([one], [fitting], [task(fitting, 0, one)]))
+        decision = decided(view([host], [fitting], [task(fitting, 0, host)]))
         assert [c.desired for c in of_kind(decision, SetDesired)] == [DesiredState.REMOVE]
         assert not of_kind(decision, CreateTask)
 

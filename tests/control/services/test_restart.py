@@ -81,7 +81,9 @@ def test_a_task_that_is_stopped_from_outside_again_and_again_is_started_more_slo
 ) -> None:
     stops = [_ended(id=f"t{n}", attempt=7, reason=reason) for n in range(4)]
     found = [_next(_ended(), *stops[:number]) for number in range(1, 5)]
-    waits = [max(0, one.not_before_ms - NOW_MS) for one in found if one is not None]
+    waits = [
+        max(0, successor.not_before_ms - NOW_MS) for successor in found if successor is not None
+    ]
     assert waits == [0, 500, 1_000, 2_000]
 
 

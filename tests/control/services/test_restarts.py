@@ -38,7 +38,7 @@ SOON = "back soon; its tasks are replaced after 60 s of silence"
 def _states(before: View, **silent: int) -> dict[str, tuple[NodeState, str]]:
     """The verdicts that a pass writes, by the nodes' names."""
     decision = decided(before, silent=silent)
-    names = {one.id: one.name for one in before.nodes.values()}
+    names = {node.id: node.name for node in before.nodes.values()}
     return {names[c.node_id]: (c.state, c.message) for c in of_kind(decision, SetNodeState)}
 
 
@@ -78,11 +78,11 @@ def test_the_leader_comes_back_when_the_announced_time_is_over() -> None:
 
 
 def test_most_nodes_that_restart_in_order_are_no_storm() -> None:
-    restarting = [evolve(one, restart_ms=60_000) for one in N[:4]]
+    restarting = [evolve(node, restart_ms=60_000) for node in N[:4]]
     silent = {f"n{number}": 5_000 for number in range(1, 6)}
     states = _states(view([*restarting, *N[4:]]), **silent)
     assert (NodeState.DOWN, "nothing was heard from it for at least 4 s") == states["n5"]
-    assert {(NodeState.SUSPECT, SOON)} == {states[one.name] for one in restarting}
+    assert {(NodeState.SUSPECT, SOON)} == {states[node.name] for node in restarting}
 
 
 def test_what_fences_itself_is_replaced_only_after_the_restart_and_its_time() -> None:
@@ -123,7 +123,7 @@ def test_only_as_many_tasks_are_lost_as_find_capacity(availability: Availability
     before = view([small, free], [web], [task(web, slot, small) for slot in range(1, 5)])
     decision = decided(before, silent={"n1": 9_000})
     lost, created = of_kind(decision, LoseTask), of_kind(decision, CreateTask)
-    assert (2, [free.id] * 2) == (len(lost), [one.node_id for one in created])
+    assert (2, [free.id] * 2) == (len(lost), [task.node_id for task in created])
     after = carried_out(before, decision)
     assert () == decided(after, silent={"n1": 9_000}).commands
 

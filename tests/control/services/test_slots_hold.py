@@ -118,7 +118,7 @@ class SlotsHold(RuleBasedStateMachine):
     @rule(place=places, is_stubborn=st.booleans())
     def trouble(self, place: int, is_stubborn: bool) -> None:
         """A container ends, or will not end when it is asked to."""
-        running = sorted(one.task_id for host in self._hosts() for one in host.running())
+        running = sorted(held.task_id for host in self._hosts() for held in host.running())
         if running and is_stubborn:
             self.world.stubborn.add(running[place % len(running)])
         elif running:
@@ -159,8 +159,8 @@ class SlotsHold(RuleBasedStateMachine):
     @rule()
     def heal(self) -> None:
         """Every host is linked, and all come to rest: what runs is what is wanted."""
-        for one in NODES:
-            self.world.join(one)
+        for each_node in NODES:
+            self.world.join(each_node)
         self.world.settle()
         self.astray.clear()
         self._check_what_runs()
@@ -199,7 +199,7 @@ class SlotsHold(RuleBasedStateMachine):
     def _check_what_runs(self) -> None:
         """What hosts run is what rows want, no more and no less, one in each slot."""
         view = self.world.view
-        runs = {(host.id, one.task_id) for host in self._hosts() for one in host.running()}
+        runs = {(host.id, held.task_id) for host in self._hosts() for held in host.running()}
         wanted: dict[tuple[str, int, NodeId | None], tuple[NodeId | None, TaskId]] = {}
         live = [task for task in view.tasks.values() if task.is_live]
         for task in live:
@@ -209,7 +209,7 @@ class SlotsHold(RuleBasedStateMachine):
             )
         assert runs == set(wanted.values())
         assert len(live) == len(wanted)
-        held = {one for host in self._hosts() for one in host.held}
+        held = {task_id for host in self._hosts() for task_id in host.held}
         assert held <= set(view.tasks), "what no row tells of is cleared away"
 
     def _hosts(self) -> list[Host]:

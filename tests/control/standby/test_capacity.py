@@ -91,7 +91,7 @@ def _in_a_release_that_fits_nowhere():
 
 
 def _found(world):
-    return [one.text for one in findings(world.view, world.now_ms) if one.is_trouble]
+    return [finding.text for finding in findings(world.view, world.now_ms) if finding.is_trouble]
 
 
 def test_a_node_with_capacity_gets_the_copy():
@@ -209,7 +209,7 @@ def test_other_tasks_of_the_primary_do_not_take_the_capacity_on_the_standby(is_l
     world = StandbyWorld()
     world.deploy(_filler(C, replicas=0, priority=priority))
     world.deploy(stateful("db", "data", reservations=HALF))
-    pauses = [UpdateNode(node_id=one.id, availability=Availability.PAUSE) for one in (B, C)]
+    pauses = [UpdateNode(node_id=node.id, availability=Availability.PAUSE) for node in (B, C)]
     for pause in pauses:
         world.do(pause)
     world.deploy(service_spec("app", reservations=HALF))
@@ -280,7 +280,9 @@ def test_the_old_version_takes_over_if_the_primary_is_lost_while_it_fetches_a_la
 
 
 def test_a_standby_with_capacity_for_only_one_of_two_volume_groups_is_no_protection_for_the_other():
-    (warning,) = (one for one in _found(_with_two_groups()) if "three managers" not in one)
+    (warning,) = (
+        finding for finding in _found(_with_two_groups()) if "three managers" not in finding
+    )
     assert f"fit on no standby, since {LACKS} after a takeover of" in warning
 
 
@@ -288,7 +290,9 @@ def test_two_volume_groups_that_do_not_fit_one_standby_get_different_ones():
     world = _with_two_groups()
     same = {key: getattr(C, key) for key in ("name", "role", "address", "labels", "description")}
     world.do(RegisterNode(node_id=C.id, incarnation=1, **same))
-    standbys = [one.node_id for row in world.view.volume_sets.values() for one in row.standbys]
+    standbys = [
+        standby.node_id for row in world.view.volume_sets.values() for standby in row.standbys
+    ]
     assert ([B.id, C.id], []) == (sorted(standbys), _found(world))
 
 
@@ -344,7 +348,7 @@ def test_the_newest_copy_goes_on_from_a_full_standby_to_one_with_capacity():
     world.offer(C, number=6)
     _hand_over(world, C)
     assert "c" == world.running()["db.1"]
-    assert [B.id, C.id] == [one.target for one in world.row.history]
+    assert [B.id, C.id] == [switch.target for switch in world.row.history]
 
 
 def test_a_stream_waits_for_capacity_beside_its_synchronous_copy():

@@ -56,12 +56,15 @@ class EagerWorld(StandbyWorld):
             self.work()
 
     def _reports(self):
-        more = (one for row in self.view.volume_sets.values() for one in self._next_steps(row))
-        return [*super()._reports(), *(one for one in more if one.node_id not in self.dead_since)]
+        more = (step for row in self.view.volume_sets.values() for step in self._next_steps(row))
+        return [
+            *super()._reports(),
+            *(address for address in more if address.node_id not in self.dead_since),
+        ]
 
     def _next_steps(self, row):
         takeover, stream, snapshot = row.takeover, row.stream, f"{row.revision}-7-0"
-        whole = [one for one in row.standbys if one.state is not CopyState.COPYING]
+        whole = [standby for standby in row.standbys if standby.state is not CopyState.COPYING]
         if takeover is None:
             is_due = stream.sync != stream.candidate and row.standby(stream.candidate) in whole
             if is_due and self.names_copies and tasks_using(self.view, row.primary, row.names):
@@ -222,7 +225,7 @@ def test_the_release_of_one_database_does_not_take_the_capacity_of_another_in_a_
     world = _two_nodes(
         [*old, _app(4, "x", restart=RestartPolicy(condition=RestartCondition.NONE))], [_app(2)]
     )
-    world.deploy(*(reserving(one, 5) for one in old))
+    world.deploy(*(reserving(spec, 5) for spec in old))
     assert {"one.1", "two.1", "app.1"} == _on_b_without_a(world)
 
 
@@ -266,7 +269,7 @@ def test_a_waiting_replica_leaves_a_rebooted_host_to_the_database_that_had_to_go
 def test_a_volume_group_that_is_never_set_up_does_not_hold_back_the_release_of_one_that_was_there():
     world = _two_nodes([_database("one", 1)], [_database("two", 1)])
     world.deploy(_database("one", 1, replicas=0))
-    (row,) = (one for one in world.view.volume_sets.values() if one.primary == A.id)
+    (row,) = (group for group in world.view.volume_sets.values() if group.primary == A.id)
     world.propose(MoveVolumeGroup(id=row.id, node_id=B.id))
     while not just_arrived(world.view):
         for report in world._reports():
@@ -422,7 +425,7 @@ def test_a_stream_without_a_working_standby_is_preempted_for_a_more_important_on
     world = _two_nodes([important], [_database("two", 5, standby=streams)])
     world.kill(A)
     world.names_copies = False
-    (row,) = (one for one in world.view.volume_sets.values() if one.primary == B.id)
+    (row,) = (group for group in world.view.volume_sets.values() if group.primary == B.id)
     world.do(ReportSync(id=row.id, node_id=B.id, round=row.stream.round, sync=None))
     assert {"one.1"} == _on_b_without_a(world)
 

@@ -39,7 +39,7 @@ def come_back(world, written_ms=None):
 
 
 def problem(world, code):
-    return next(one for one in findings(world.view, world.now_ms) if one.code is code)
+    return next(finding for finding in findings(world.view, world.now_ms) if finding.code is code)
 
 
 @pytest.mark.parametrize("written_ms", [None, COPIED_MS - 5, COPIED_MS + 100])
@@ -57,7 +57,7 @@ def test_a_figure_that_release_0_5_has_corrected_is_not_believed(lost_ms):
     world.view = evolve(world.view, volume_sets=world.view.volume_sets.set(row.id, row))
     assert problem(world, Code.WRITES_LOST).headline.startswith("data lost all writes after ")
     assert "with a loss of all writes after " in switched(world.view, row, last)
-    assert Code.TAKEN_OVER not in {one.code for one in findings(world.view, world.now_ms)}
+    assert Code.TAKEN_OVER not in {finding.code for finding in findings(world.view, world.now_ms)}
 
 
 def just_taken_over():
@@ -79,7 +79,9 @@ def lose_successor(world):
 
 def spare(world, node=A):
     return [
-        epoch for one in group_assignments_of(world.view, node.id) for epoch in one.spare_epochs
+        epoch
+        for assignment in group_assignments_of(world.view, node.id)
+        for epoch in assignment.spare_epochs
     ]
 
 
@@ -119,7 +121,7 @@ def test_removing_the_old_data_that_fills_a_pool_comes_before_a_failback():
     world.make_unhealthy(B, ConditionKind.POOL)
     describe(world, B, pool_use={OLD_DATA: 1 << 30, LIVE_DATA: 900 << 20})
     found = problem(world, Code.FAILBACK_OFFERED)
-    assert ["meshswarm backup ls", BACK] == [one.command for one in found.remedies]
+    assert ["meshswarm backup ls", BACK] == [remedy.command for remedy in found.remedies]
     assert "1.0 GiB of retained old data" in found.text
 
 
@@ -131,7 +133,7 @@ def test_the_first_hosts_data_is_offered_before_an_empty_start():
 
     outage = outage_of(world.view, world.view.find_service("db"))
     ways = ways_out(world.view, outage)
-    assert ["wait", "failback", "empty"] == [one.kind for one in ways]
+    assert ["wait", "failback", "empty"] == [remedy.kind for remedy in ways]
     assert ways[1].harm.startswith("it lacks all writes since the takeover at ")
     assert "volume forget" in ways[2].command
     assert 1 == str(summary(world)).count(BACK)
@@ -139,7 +141,7 @@ def test_the_first_hosts_data_is_offered_before_an_empty_start():
     assert BACK == problem(world, Code.TAKEOVER_WAITS).command
     assert BACK == prospect_of(world.view, world.row).command
     buttons = way_buttons(world.view, outage, ways)
-    assert ["volume-failback", "volume-forget"] == [one.verb for one in buttons]
+    assert ["volume-failback", "volume-forget"] == [button.verb for button in buttons]
 
 
 def test_starting_the_lost_node_comes_before_a_failback():

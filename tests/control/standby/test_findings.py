@@ -41,15 +41,17 @@ def said(world):
 def alerts(world):
     """Return the messages of the alerts by their kinds, and store them as the leader does."""
     found = firing(only(world.view, frozenset(TABLES)), world.now_ms)
-    world.view = evolve(world.view, alerts=Map({one.key: one for one in found}))
-    assert not any(one.cause for one in found)
-    return {one.kind.value: one.message for one in found if one.kind is not AlertKind.NODE_LOST}
+    world.view = evolve(world.view, alerts=Map({alert.key: alert for alert in found}))
+    assert not any(alert.cause for alert in found)
+    return {
+        alert.kind.value: alert.message for alert in found if alert.kind is not AlertKind.NODE_LOST
+    }
 
 
 def doctor(world, **facts):
     view = only(world.view, frozenset(standby.TABLES))
     known = ClusterFacts(answers=(), client_version="", view=view, now_ms=world.now_ms, **facts)
-    return [(one.level.value, one.what, one.hint) for one in check_standbys(known)]
+    return [(finding.level.value, finding.what, finding.hint) for finding in check_standbys(known)]
 
 
 def events(before, world):
@@ -106,7 +108,7 @@ def test_everybody_tells_the_seconds_that_a_takeover_lost_and_then_falls_silent(
     world.offer(B, age_ms=2_000)
     assert f"{loss}; once a works again, it retains those that reached its disk" in said(world)
     assert "with a loss of at most 15 s of writes" in events(before, world)["taken over"]
-    (event,) = (one for one in past(world.view) if one.event == "taken over")
+    (event,) = (event for event in past(world.view) if event.event == "taken over")
     assert concerns(event, world.view.find_service("db"))
     assert loss in alerts(world)["writes_lost"]
     world.wait(SHORT_PATIENCE_MS)
@@ -229,7 +231,9 @@ def test_an_obstacle_and_a_low_pool_are_alerts():
 def test_an_alert_about_lost_writes_names_one_command():
     world = lost()
     world.offer(B, age_ms=2_000)
-    (alert,) = (one for one in firing(world.view, world.now_ms) if "lost at most" in one.message)
+    (alert,) = (
+        alert for alert in firing(world.view, world.now_ms) if "lost at most" in alert.message
+    )
     line = documents._line("prod", AlertChange(alert=alert, is_over=False, at_ms=world.now_ms))
     assert 1 == line.count("meshswarm ")
 
@@ -244,7 +248,7 @@ def test_the_alert_of_a_lost_node_names_a_takeover_without_loss(lost_ms):
     world.offer(B, age_ms=2_000)
     row = evolve(world.row, last_switch=evolve(world.row.last_switch, lost_ms=lost_ms))
     view = evolve(world.view, volume_sets=world.view.volume_sets.set(row.id, row))
-    (alert,) = (one for one in firing(view, world.now_ms) if one.kind is AlertKind.NODE_LOST)
+    (alert,) = (alert for alert in firing(view, world.now_ms) if alert.kind is AlertKind.NODE_LOST)
     assert (not lost_ms) == alert.message.endswith("; b has taken data over from a, without loss")
     assert (not lost_ms) == bool(alert.occurrence), "receivers are told of the takeover"
 

@@ -66,13 +66,15 @@ class World(StandbyWorld):
                     )
             elif row.is_lost or takeover.snapshot:
                 offer = {"takeover": takeover.number, "snapshot": last, "age_ms": 0}
-                copies = (one for one in row.standbys if one.state is not CopyState.COPYING)
-                silent = (one.node_id for one in copies if one.offer is None)
-                found += [standby_report(row, one, **offer) for one in silent]
+                copies = (
+                    standby for standby in row.standbys if standby.state is not CopyState.COPYING
+                )
+                silent = (standby.node_id for standby in copies if standby.offer is None)
+                found += [standby_report(row, node_id, **offer) for node_id in silent]
             elif takeover.kind is TakeoverKind.PLANNED and takeover.is_stopped:
                 found.append(primary_report(row, takeover=takeover.number, snapshot=last))
         silent = {*self.slow, *self.dead_since}
-        return [*super()._reports(), *(one for one in found if one.node_id not in silent)]
+        return [*super()._reports(), *(report for report in found if report.node_id not in silent)]
 
     def of(self, volume):
         return groups_by_volume(self.view)[volume]
@@ -94,7 +96,7 @@ class World(StandbyWorld):
         return sorted(name for key, name in self.starts.items() if key not in known)
 
     def said(self):
-        return " ".join(one.text for one in findings(self.view, self.now_ms))
+        return " ".join(finding.text for finding in findings(self.view, self.now_ms))
 
     def survives_together(self):
         before = self.running()
@@ -142,7 +144,7 @@ def test_a_takeover_takes_the_target_of_an_affinity_along():
 
 def test_the_old_version_runs_until_the_common_node_has_its_data():
     world = World(DB, APP).put(files=C)
-    (third,) = (one for one in (A, B) if not world.of("files").concerns(one.id))
+    (third,) = (node for node in (A, B) if not world.of("files").concerns(node.id))
     world.put(rows=third).slow = {third.id}
     assert [] == world.started_by(lambda: world.deploy(needing(APP, "db")))
     assert {"app.1": "c", "db.1": third.name} == world.running()

@@ -32,7 +32,9 @@ def world_of(*nodes, policy=ONE_COPY):
 
 def of_standby(world):
     found = problems_in(world.view, world.now_ms)
-    return [(one.code, one.severity) for one in found if one.code.check == "standby"]
+    return [
+        (problem.code, problem.severity) for problem in found if problem.code.check == "standby"
+    ]
 
 
 def live(world):

@@ -139,7 +139,10 @@ def test_a_drain_waits_for_free_capacity_for_a_colocated_task_since_that_displac
 def _priorities(*specs):
     world = EagerWorld(A, B)
     world.deploy(*specs)
-    return {one.spec.name: priority_of(world.view, one) for one in world.view.services.values()}
+    return {
+        service.spec.name: priority_of(world.view, service)
+        for service in world.view.services.values()
+    }
 
 
 @pytest.mark.parametrize(("own", "of_group"), [(0, 10), (-1, 0)])

@@ -39,7 +39,7 @@ def test_a_standby_that_fails_the_check_keeps_its_copy_until_another_is_whole():
     world.slow = {C.id}
     world.check(B)
     assert "bc" == world.standbys()
-    assert [] == [one for one in findings(world.view, world.now_ms) if one.alert]
+    assert [] == [finding for finding in findings(world.view, world.now_ms) if finding.alert]
     world.slow = set()
     world.work()
     assert ("c", []) == (world.standbys(), list(findings(world.view, world.now_ms)))
@@ -55,7 +55,7 @@ def test_if_all_nodes_fail_one_copy_stays_until_a_node_passes():
     assert ("b", ()) == (world.standbys(), world.row.dropped)
     said = "data lacks a standby that can take over:"
     assert [(f"{said} b {CAUSE}; c {CAUSE}", AlertKind.STANDBY_MISSING)] == [
-        (one.statement, one.alert) for one in findings(world.view, world.now_ms)
+        (finding.statement, finding.alert) for finding in findings(world.view, world.now_ms)
     ]
     world.check(C, "")
     assert "c" == world.standbys()
@@ -69,7 +69,7 @@ def test_a_lost_host_is_the_cause_if_the_remaining_node_fails_its_check():
     world.wait(60_000)
     world.check(C)
     found = findings(world.view, world.now_ms)
-    assert ["a"] == [one.node for one in found if CAUSE in one.statement]
+    assert ["a"] == [finding.node for finding in found if CAUSE in finding.statement]
 
 
 def test_the_synchronous_copy_goes_to_a_node_that_passes():
@@ -131,7 +131,7 @@ def test_a_volume_group_that_was_saved_from_a_shutdown_moves_on_at_its_first_fai
     world.check(C, "")
     world.wait(600_000)
     assert (B.id, "c", None) == (world.row.primary, world.standbys(), world.row.takeover)
-    (task,) = (one for one in world.view.tasks_on(B.id) if one.is_live)
+    (task,) = (task for task in world.view.tasks_on(B.id) if task.is_live)
     status = TaskStatus(state=TaskState.FAILED, reason=Reason.MOUNT_FAILED, since_ms=world.now_ms)
     world.do(ReportTasks(node_id=B.id, reports=(TaskReport(task_id=task.id, status=status),)))
     takeover = world.row.takeover

@@ -75,7 +75,9 @@ def test_the_synchronous_copy_takes_over_within_nine_seconds_and_without_loss(wo
 def test_another_copy_is_an_alert_and_waits_for_a_person(world, is_recovery):
     world.do(DoubtStreams() if is_recovery else naming(world, None))
     world.wait(15_000)
-    assert [AlertKind.STANDBY_MISSING] == [one.alert for one in findings(world.view, world.now_ms)]
+    assert [AlertKind.STANDBY_MISSING] == [
+        finding.alert for finding in findings(world.view, world.now_ms)
+    ]
     lose_primary(world)
     assert A.id == world.row.primary
     world.do(AcceptLoss(id=world.row.id, takeover=world.row.takeover.number))
@@ -228,7 +230,7 @@ def test_a_drained_node_serves_again_if_the_new_primary_is_lost_before_the_next_
 
 def leavers(world, by_ms, *nodes, **fields):
     fields |= {"role": MemberRole.WORKER, "public_key": b"", "leaves_by_ms": by_ms}
-    members = Map({one.id: Member(id=one.id, name=one.name, **fields) for one in nodes})
+    members = Map({node.id: Member(id=node.id, name=node.name, **fields) for node in nodes})
     workers = {x.id: evolve(world.view.nodes[x.id], role=NodeRole.WORKER) for x in nodes}
     view = evolve(world.view, members=members, nodes=Map({**world.view.nodes, **workers}))
     return list(gone(view, ConfState(voters=frozenset()), LivenessPolicy(), world.now_ms))
@@ -266,14 +268,14 @@ def test_a_node_leaves_the_cluster_once_its_copy_is_replaced_or_cannot_be(world,
 def test_nobody_is_told_to_activate_a_standby_that_is_being_replaced(world):
     world.slow = {C.id}
     world.do(UpdateNode(node_id=B.id, availability=Availability.DRAIN))
-    (found,) = (one for one in findings(world.view, world.now_ms) if "on b" in one.text)
+    (found,) = (finding for finding in findings(world.view, world.now_ms) if "on b" in finding.text)
     assert (True, "") == ("being replaced because b is drained" in found.text, found.command)
     world.kill(C)
     world.wait(30_000)
     assert "meshswarm node activate b" in {x.command for x in findings(world.view, world.now_ms)}
     member = Member(id=B.id, name="b", role=MemberRole.WORKER, public_key=b"", leaves_by_ms=0)
     said = map(str, findings(evolve(world.view, members=Map({B.id: member})), world.now_ms))
-    assert any("b is leaving the cluster" in one and "activate" not in one for one in said)
+    assert any("b is leaving the cluster" in notice and "activate" not in notice for notice in said)
 
 
 def test_two_standbys_that_leave_do_not_count_on_each_other():
@@ -339,7 +341,7 @@ def test_no_copy_is_said_to_be_under_way_while_the_database_cannot_start(world):
     world.do(standby_report(world.row, B.id, CopyState.COPYING))
     assert "is under way" in str(list(findings(world.view, world.now_ms)))
     for _ in range(2):
-        (task,) = (one for one in world.view.tasks.values() if one.is_healthy)
+        (task,) = (task for task in world.view.tasks.values() if task.is_healthy)
         world.report(task, TaskState.FAILED)
         world.work()
     said = str(list(findings(world.view, world.now_ms)))

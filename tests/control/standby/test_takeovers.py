@@ -150,7 +150,7 @@ def test_a_new_leader_waits_for_a_whole_lease_of_its_own() -> None:
         decision = decided(
             world.view, now_ms=world.now_ms, silent={"a": 60_000}, leading_ms=leading_ms
         )
-        return any(isinstance(one, SwitchPrimary) for one in decision.commands)
+        return any(isinstance(command, SwitchPrimary) for command in decision.commands)
 
     assert (False, True) == (switches(10_000), switches(15_000))
 

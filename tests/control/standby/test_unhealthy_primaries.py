@@ -56,7 +56,7 @@ def summary(world):
 def crash(world, times):
     for _ in range(times):
         world.wait(20_000)
-        for task in [one for one in world.view.tasks.values() if one.is_healthy]:
+        for task in [task for task in world.view.tasks.values() if task.is_healthy]:
             world.report(task, TaskState.FAILED)
         world.work()
 
@@ -172,13 +172,17 @@ def test_a_failing_task_tries_the_other_node_once():
     hand_over(world, B)
     crash(world, 8)
     assert (B.id, None, 1) == (world.row.primary, world.row.takeover, world.row.takeovers)
-    assert ["crash_loop"] == [one.problem.code.label for one in check_services(world.view, ())]
+    assert ["crash_loop"] == [
+        finding.problem.code.label for finding in check_services(world.view, ())
+    ]
 
 
 def test_a_bad_release_does_not_move():
     world = StandbyWorld.with_db()
     world.deploy(stateful("db", "data", environment={"BAD": "1"}))
-    world.report(next(one for one in world.view.tasks.values() if one.is_healthy), TaskState.FAILED)
+    world.report(
+        next(task for task in world.view.tasks.values() if task.is_healthy), TaskState.FAILED
+    )
     crash(world, 8)
     assert 0 == world.row.takeovers
 
@@ -225,7 +229,7 @@ def test_the_loss_outlasts_the_return_and_a_move():
     world.do(MoveVolumeGroup(id=world.row.id, node_id=C.id))
     hand_over(world, C)
 
-    (alert,) = (one for one in findings(world.view, world.now_ms) if one.alert)
+    (alert,) = (finding for finding in findings(world.view, world.now_ms) if finding.alert)
     assert summary(world)[0] == str(alert)
     assert said.format("15 s") == alert.sentence
     events = [word for _, word, _ in group_changes(View(), world.view, world.row)]
@@ -274,7 +278,11 @@ def test_failback_names_the_writes_that_it_gives_up_before_and_after():
     said = f"data has returned to the data that a had retained, giving up {since}; b retains"
     assert said in summary(world)[0]
     told = [
-        [(one.is_trouble, one.alert) for one in findings(world.view, at_ms) if one.is_loss]
+        [
+            (finding.is_trouble, finding.alert)
+            for finding in findings(world.view, at_ms)
+            if finding.is_loss
+        ]
         for at_ms in (world.now_ms, world.now_ms + 3_600_000, world.now_ms + 86_400_000)
     ]
     assert [[(True, None)], [(False, None)], []] == told

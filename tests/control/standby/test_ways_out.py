@@ -30,7 +30,7 @@ class _SlowCopies(EagerWorld):
 
 
 def _all_on_a(world, *specs):
-    others = [one for one in sorted(world.view.nodes) if one != A.id]
+    others = [node for node in sorted(world.view.nodes) if node != A.id]
     for node_id in others:
         world.do(UpdateNode(node_id=node_id, availability=Availability.PAUSE))
     world.deploy(*specs)

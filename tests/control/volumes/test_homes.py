@@ -52,17 +52,17 @@ def ended(of: Service, slot: int = 1, on: Node = N1) -> Task:
     return task(of, slot, on, TaskState.FAILED, id=f"{of.spec.name}-{slot}-ended", ran_ms=5)
 
 
-def unnamed(one: Task) -> Task:
-    return evolve(one, status=evolve(one.status, has_unnamed_volumes=True))
+def unnamed(each_task: Task) -> Task:
+    return evolve(each_task, status=evolve(each_task.status, has_unnamed_volumes=True))
 
 
 def created(before: View, **silent: int) -> Mapping[str, str | None]:
     """The nodes of the tasks that a pass creates, by service and slot."""
     found = of_kind(decided(before, silent=silent), CreateTask)
     return {
-        f"{before.services[one.service_id].spec.name}.{one.slot}": one.node_id
-        and before.nodes[one.node_id].name
-        for one in found
+        f"{before.services[command.service_id].spec.name}.{command.slot}": command.node_id
+        and before.nodes[command.node_id].name
+        for command in found
     }
 
 

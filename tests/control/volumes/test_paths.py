@@ -155,8 +155,12 @@ def test_an_agent_learns_which_data_to_expect_and_when_it_is_forgotten(hosts):
 )
 def test_the_only_writer_of_shared_storage_is_fenced(hosts, top, db, stop_after_s):
     hosts.deploy(top, db=db)
-    found = (one for node in hosts.view.nodes for one in assignments_of(hosts.view, node).values())
-    assert {one.spec.stop_after_s for one in found} == {stop_after_s}
+    found = (
+        assignment
+        for node in hosts.view.nodes
+        for assignment in assignments_of(hosts.view, node).values()
+    )
+    assert {assignment.spec.stop_after_s for assignment in found} == {stop_after_s}
 
 
 def test_that_writer_is_replaced_only_once_it_must_have_stopped(hosts):

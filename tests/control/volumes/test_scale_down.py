@@ -16,7 +16,11 @@ FIRST, SECOND = task(DB, 1, N1), task(DB, 2, N2)
 
 def removed(before):
     found = of_kind(decided(before), SetDesired)
-    return {before.tasks[one.task_id].slot for one in found if one.desired is DesiredState.REMOVE}
+    return {
+        before.tasks[command.task_id].slot
+        for command in found
+        if command.desired is DesiredState.REMOVE
+    }
 
 
 @pytest.mark.parametrize(

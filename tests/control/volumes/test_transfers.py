@@ -43,7 +43,7 @@ class World:
 
     def __init__(self, *services: Service, source: Node = N1, nodes: tuple[Node, ...] = (N2, N3)):
         services = services or (database(),)
-        tasks = [task(one, 0 if one.spec.mode.is_global else 1, N1) for one in services]
+        tasks = [task(service, 0 if service.spec.mode.is_global else 1, N1) for service in services]
         self.view = view([source, *nodes], services, tasks)
         self.now_ms = NOW_MS
         self.silent: dict[str, int] = {}
@@ -60,11 +60,11 @@ class World:
             assert () == decision.refused
             rows = carried_out(self.view, decision, now_ms=self.now_ms)
             agents = Transaction(rows, rows.index, rows.term, self.now_ms)
-            for one in rows.tasks.values():
-                if one.node_id and not one.status.state.is_terminal:
-                    state = TaskState(min(one.desired, TaskState.SHUTDOWN))
-                    status = evolve(one.status, state=state, started_at_ms=NOW_MS)
-                    agents.put_task(evolve(one, status=status))
+            for each_task in rows.tasks.values():
+                if each_task.node_id and not each_task.status.state.is_terminal:
+                    state = TaskState(min(each_task.desired, TaskState.SHUTDOWN))
+                    status = evolve(each_task.status, state=state, started_at_ms=NOW_MS)
+                    agents.put_task(evolve(each_task, status=status))
             self.view = agents.view
 
     def do(self, command: Command) -> str:

@@ -31,7 +31,9 @@ def a_service(chance: random.Random, name: str) -> Service:
         priority=chance.choice((0, 0, 1)),
         update=UpdatePolicy(order=chance.choice(tuple(UpdateOrder))),
         on_lost_node=chance.choice((LostNode.WAIT, LostNode.WAIT, LostNode.EMPTY)),
-        mounts=tuple(Mount(kind=MountKind.VOLUME, source=one, target=f"/{one}") for one in used),
+        mounts=tuple(
+            Mount(kind=MountKind.VOLUME, source=image, target=f"/{image}") for image in used
+        ),
         constraints=chance.choice(((), (), (ON_N1,))),
         reservations=Resources(nano_cpus=chance.choice((0, 0, 2_000_000_000))),
         placement=Placement(max_replicas_per_node=chance.choice((0, 0, 1))),
@@ -53,17 +55,17 @@ def a_cluster(seed: int) -> View:
     services = [a_service(chance, name) for name in NAMES]
     tasks: list[Task] = []
     held: list[HeldVolumes] = []
-    for one in services:
-        for slot in range(1, one.spec.replicas + 1):
+    for each_service in services:
+        for slot in range(1, each_service.spec.replicas + 1):
             on = chance.choice(nodes)
             state = chance.choice((None, TaskState.RUNNING, TaskState.FAILED))
-            names = tuple(mount.source or "" for mount in one.spec.task.mounts)
+            names = tuple(mount.source or "" for mount in each_service.spec.task.mounts)
             if state is not None:
-                tasks.append(task(one, slot, on, state, ran_ms=5, revision=1))
+                tasks.append(task(each_service, slot, on, state, ran_ms=5, revision=1))
             elif names and chance.random() < 0.5:
                 left = [name for name in VOLUMES if chance.random() < 0.3]
                 row = HeldVolumes(
-                    service=one.spec.name,
+                    service=each_service.spec.name,
                     slot=str(slot),
                     node_id=on.id,
                     names=tuple(name for name in names if name not in left),
@@ -76,7 +78,7 @@ def a_cluster(seed: int) -> View:
 
 
 def silence(before: View) -> dict[str, int]:
-    return {one.name: 60_000 for one in before.nodes.values() if one.state is NodeState.DOWN}
+    return {node.name: 60_000 for node in before.nodes.values() if node.state is NodeState.DOWN}
 
 
 @given(st.integers(0, 1 << 32).map(a_cluster))

@@ -48,14 +48,16 @@ def state(days_left, failures=0, labels=ROUTE):
 )
 def test_the_trouble_is_named(days_left, failures, words):
     alerts = firing(only(state(days_left, failures), frozenset(TABLES)), NOW_MS)
-    assert [True] * bool(words) == [f"for {NAME} {words}" in one.message for one in alerts]
+    assert [True] * bool(words) == [f"for {NAME} {words}" in alert.message for alert in alerts]
 
 
 def test_each_stage_is_a_message_and_a_renewal_ends_the_alert():
     cluster = Cluster()
     stages = ((29, 3), (20, 9), (14, 9), (-1, 9), (90, 0))
     starts, ends = [f"+{KEY}"], [f"-{KEY}"]
-    assert [starts, [], starts, starts, ends] == [cluster.reported(state(*one)) for one in stages]
+    assert [starts, [], starts, starts, ends] == [
+        cluster.reported(state(*stage)) for stage in stages
+    ]
 
 
 def test_a_certificate_that_no_route_needs_may_expire():

@@ -63,7 +63,7 @@ class Cluster:
         queue = queue_of(self.view, "chat")
         for row in queue:
             self.do(RecordDelivery(name="chat", id=row.id), at_ms)
-        return ["+-"[one.is_over] + one.alert.key for row in queue for one in row.changes]
+        return ["+-"[change.is_over] + change.alert.key for row in queue for change in row.changes]
 
 
 def crashed(of, times=5, *, then=TaskState.PENDING, ran_ms=100, message="exit 1"):
@@ -93,7 +93,7 @@ def rolling(state, phase, reason=RolloutReason.TASKS_FAILED, edition=1):
 
 
 def keys(state, at_ms=0):
-    return [one.key for one in firing(state, NOW_MS + at_ms)]
+    return [alert.key for alert in firing(state, NOW_MS + at_ms)]
 
 
 def test_a_lost_node_is_over_only_when_it_is_ready_or_removed():
@@ -151,7 +151,7 @@ def test_a_task_that_is_stopped_by_hand_is_no_part_of_an_old_crash_loop(ran_ms, 
     follows = task(WEB, id="next", attempt=5, created_at_ms=NOW_MS + ran_ms)
     alerts = firing(view([UP], [WEB], [*failed, last, follows]), NOW_MS + ran_ms)
     said = "service web keeps crashing: an earlier task failed (exit 1)"
-    assert [said] * told == [one.message for one in alerts]
+    assert [said] * told == [alert.message for alert in alerts]
 
 
 @pytest.mark.parametrize(
@@ -237,10 +237,10 @@ def test_a_failed_backup_is_a_failed_job_unless_its_lost_node_explains_it():
 def test_a_lost_node_is_one_message_and_an_effect_that_outlasts_it_is_told_later():
     db = service("db")
     apps = [service(f"app{n}", depends_on=(Dependency(service="db"),)) for n in range(20)]
-    tasks = [task(db, 1, DOWN), *(one for app in apps for one in crashed(app))]
+    tasks = [task(db, 1, DOWN), *(task for app in apps for task in crashed(app))]
     cluster = Cluster()
     assert ["+node_lost/b"] == cluster.reported(view([UP, DOWN], [db, *apps], tasks))
-    assert {"", "node_lost/b"} == {one.cause for one in cluster.view.alerts.values()}
+    assert {"", "node_lost/b"} == {alert.cause for alert in cluster.view.alerts.values()}
     assert [] == cluster.reported(view([UP, DOWN], [db, *apps], tasks), hour := 3_600_000)
     assert ["-node_lost/b"] == cluster.reported(view([UP, BACK], [db, *apps], tasks), hour)
     one_left = view([UP, BACK], [db, *apps], tasks[:7])

@@ -58,10 +58,10 @@ def hurry(monkeypatch):
 async def alerting(tmp_path, count, client=OPS_PEER):
     """Managers with their notifiers. `kill` ends a manager together with its notifier."""
     async with managers(tmp_path, count, clients=(client,)) as cluster:
-        await until(lambda: all(one.manager_node for one in cluster.members))
+        await until(lambda: all(member.manager_node for member in cluster.members))
         parts = {
-            one: cluster.tasks.create_task(notifier.Notifier(one.manager_node, "prod").run())
-            for one in cluster.members
+            member: cluster.tasks.create_task(notifier.Notifier(member.manager_node, "prod").run())
+            for member in cluster.members
         }
 
         async def kill(manager):
@@ -126,7 +126,7 @@ async def test_a_manager_without_a_majority_sends_one_alert_and_no_heartbeat(tmp
         assert 0 == await cluster.command("alert", "add", "watch", "--heartbeat", watch.url)
         await until(lambda: len(watch.bodies) >= 2)
         left, chat.answer = await cluster.leads(), BUSY
-        (other,) = (one for one in cluster.members if one is not left)
+        (other,) = (member for member in cluster.members if member is not left)
         await kill(other)
         await until(lambda: len(chat.bodies) >= 2)
         heartbeats = len(watch.bodies)
@@ -178,7 +178,7 @@ async def test_a_cluster_on_hold_sends_only_tests(tmp_path):
         assert ["test"] == [body["status"] for body in hook.bodies]
         (held,) = view_of(leader).backup_plans.values()
         await leader.propose(PutBackupPlan(plan=evolve(held, is_held=False)))
-        await until(lambda: {"test", "alive", "firing"} == {one["status"] for one in hook.bodies})
+        await until(lambda: {"test", "alive", "firing"} == {body["status"] for body in hook.bodies})
 
 
 async def test_a_refused_message_is_reported_and_blocks_no_later_one(tmp_path, capsys, caplog):

@@ -53,7 +53,7 @@ class Alerted(GitWorld):
         read = only(self.view, frozenset(TABLES))
         assert firing(read, self.now_ms) == firing(self.view, self.now_ms)
         sent, self.sent = self.sent, []
-        return ["+-"[one.is_over] + one.alert.key for row in sent for one in row.changes]
+        return ["+-"[change.is_over] + change.alert.key for row in sent for change in row.changes]
 
 
 def migration(command):

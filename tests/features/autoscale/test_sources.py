@@ -131,7 +131,7 @@ async def test_a_command_runs_in_one_task_and_in_the_next_after_a_failure():
         found += [await readings(source, row, *tasks) for _ in range(3)]
         assert n1.asked("execute") == ["web-1", "web-1", "web-2", "web-2"]
         found.append(await readings(source, row))
-    assert [one[Metric.COMMAND] for one in found] == [
+    assert [path[Metric.COMMAND] for path in found] == [
         Reading(value=42),
         Reading(missing="web.1: no engine"),
         Reading(value=42),

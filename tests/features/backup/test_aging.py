@@ -61,7 +61,9 @@ def night_of_a_database(world, day):
             )
             world.snapshots.append(saved)
     work = tidying(world.view, world.snapshots)
-    world.snapshots = [one for one in world.snapshots if one.id not in work.snapshots]
+    world.snapshots = [
+        snapshot for snapshot in world.snapshots if snapshot.id not in work.snapshots
+    ]
     world.do(ForgetBackups(ids=work.backups, lost=work.lost))
     world.do(EndBackup(id=row.id))
 
@@ -81,13 +83,13 @@ def test_a_database_leaves_only_the_snapshots_that_its_backups_need(days, has_un
     for day in range(days):
         night_of_a_database(world, day)
 
-    batches = [one.batch for one in world.snapshots if one.batch]
+    batches = [snapshot.batch for snapshot in world.snapshots if snapshot.batch]
     assert len(world.view.backups) <= 20
     assert len(world.snapshots) <= 100
     for row in world.view.backups.values():
         recovery = row.parts[0].recovery
         assert wal.needed_for(recovery, Goal(position=recovery.position), batches)
-    early = [one.start for one in batches if one.start < 200]
+    early = [batch.start for batch in batches if batch.start < 200]
     assert list(range(0, 100, 10) if has_unlisted else ()) == early
 
 
@@ -99,7 +101,7 @@ def test_with_keep_all_each_backup_stays_and_the_newest_are_listed(days, most, m
     world = World(keep=None)
     made = [world.back_up() for _ in range(days)]
     assert made[-most:] == sorted(world.view.backups)
-    assert set(made) == {one.backup for one in world.snapshots}
+    assert set(made) == {snapshot.backup for snapshot in world.snapshots}
 
 
 def shipments(days):
@@ -154,7 +156,7 @@ async def test_all_shipments_of_wal_that_keep_all_leaves_can_be_listed(
     listed = await repository.snapshots(restic)
 
     ends = [SHIPMENTS_A_DAY * (day + 1) for day in range(days)]
-    assert ends == [one.batch.end for one in listed]
+    assert ends == [snapshot.batch.end for snapshot in listed]
 
 
 @pytest.mark.engines
@@ -164,7 +166,7 @@ async def test_real_restic_lists_and_checks_three_years_of_nightly_backups(resti
 
     states = await repository.snapshots(restic, "state")
 
-    assert list(map(backup_id, times_ms)) == [one.backup for one in states]
+    assert list(map(backup_id, times_ms)) == [snapshot.backup for snapshot in states]
     assert b"no errors were found" in await restic.output("check")
 
 
@@ -183,5 +185,5 @@ async def test_the_cache_loses_forgotten_snapshots_and_former_repositories(resti
 
     listed = await repository.snapshots(restic)
 
-    left = [one.name for one in restic.folder.glob("cache/*/snapshots/*/*")]
+    left = [path.name for path in restic.folder.glob("cache/*/snapshots/*/*")]
     assert (SHIPMENTS_A_DAY, [listed[0].id], False) == (len(cached), left, former.exists())

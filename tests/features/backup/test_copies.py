@@ -44,7 +44,7 @@ def world():
 
 
 def choice(world, name, files=(), replaced=(), **fields):
-    kept = [KeptBackup(name=backup_name(*one, 1), size_bytes=1, path="") for one in files]
+    kept = [KeptBackup(name=backup_name(*file, 1), size_bytes=1, path="") for file in files]
     copies = all_copies(world.view, {}, {A.id: replaced}, {B.id: kept}, {})
     return evolve(choice_of(world.view, copies, name), **fields)
 
@@ -72,7 +72,7 @@ def test_a_time_in_the_middle_of_a_backup_gets_a_warning(world, capsys):
     def said(until_ms, recovery=None, **fields):
         wish = choice(world, "shop_db", until_ms=until_ms, **fields)
         (row,) = plan_swaps(world.view, wish)
-        parts = tuple(evolve(one, recovery=recovery) for one in row.parts)
+        parts = tuple(evolve(part, recovery=recovery) for part in row.parts)
         comment_on_choice(world.view, wish, [evolve(row, parts=parts)])
         return " ".join(capsys.readouterr().err.split())
 
@@ -144,7 +144,7 @@ def test_a_limited_key_restores_only_among_its_stacks(world, source, into, expec
 
 
 def test_each_field_of_a_limited_keys_row_is_checked(world):
-    (own,), (other,) = (plan_swaps(world.view, choice(world, one)) for one in ("shop", "bank"))
+    (own,), (other,) = (plan_swaps(world.view, choice(world, stack)) for stack in ("shop", "bank"))
     changes = [
         {"parts": (evolve(own.parts[0], snapshot=other.parts[0].snapshot),)},
         {"empties": ("bank_data",)},
@@ -157,7 +157,7 @@ def test_each_field_of_a_limited_keys_row_is_checked(world):
         {"is_drill": True},
         {"attempt": 1},
     ]
-    assert [] == [one for one in changes if is_allowed(world, evolve(own, **one))]
+    assert [] == [change for change in changes if is_allowed(world, evolve(own, **change))]
 
 
 @pytest.mark.parametrize(
@@ -181,7 +181,7 @@ def test_the_leader_closes_a_copy_whose_client_is_silent(world):
     world.do(BeginRestores(restores=(row,)))
     proposals = SimpleNamespace(log_time_ms=lambda: world.now_ms)
     manager = SimpleNamespace(driver=None, proposals=proposals)
-    session = SimpleNamespace(manager=manager, propose=lambda one: one)
+    session = SimpleNamespace(manager=manager, propose=lambda same: same)
 
     def closing():
         world.now_ms += OPEN_MS * 2 // 3

@@ -50,7 +50,7 @@ class World(StandbyWorld):
         self.now_ms += DAY_MS
         self.do(commands.BeginBackup(accepts_sizes=accepts_sizes))
         row = backups.backup_under_way(self.view)
-        data = [orders.part_of(one) for group in orders.to_save(self.view) for one in group]
+        data = [orders.part_of(data) for group in orders.to_save(self.view) for data in group]
         for part in [*data, Part(kind=PartKind.STATE, name="state")]:
             if failure and part in data:
                 part = evolve(part, failure=failure)
@@ -62,7 +62,9 @@ class World(StandbyWorld):
                 )
             self.do(commands.RecordPart(backup=row.id, part=judged(self.view, row, part)))
         work = tidying(self.view, self.snapshots)
-        self.snapshots = [one for one in self.snapshots if one.id not in work.snapshots]
+        self.snapshots = [
+            snapshot for snapshot in self.snapshots if snapshot.id not in work.snapshots
+        ]
         self.do(commands.ForgetBackups(ids=work.backups, lost=work.lost))
         self.now_ms += takes_ms
         self.do(commands.EndBackup(id=row.id))
@@ -84,7 +86,7 @@ class World(StandbyWorld):
         return str(error) if error else ""
 
     def troubles(self):
-        return [one.kind for one in backups.troubles(self.view, self.now_ms)]
+        return [trouble.kind for trouble in backups.troubles(self.view, self.now_ms)]
 
 
 TWO = Keep(last=2, daily=0, weekly=0, monthly=0)
@@ -93,10 +95,10 @@ TWO = Keep(last=2, daily=0, weekly=0, monthly=0)
 def test_the_rules_keep_recent_days_and_the_last_backup_of_each_week():
     world = World(keep=Keep(last=1, daily=3, weekly=4, monthly=0))
     made = [world.back_up() for _ in range(35)]
-    days = [made.index(one) for one in sorted(world.view.backups)]
+    days = [made.index(backup) for backup in sorted(world.view.backups)]
     assert (days[-3:], days[1] - days[0]) == ([32, 33, 34], 7)
     assert days[0] in range(13, 20)
-    assert {one.backup for one in world.snapshots} == set(world.view.backups)
+    assert {snapshot.backup for snapshot in world.snapshots} == set(world.view.backups)
 
 
 @pytest.mark.parametrize(
@@ -176,7 +178,7 @@ def test_from_a_lost_node_colocated_data_comes_along_and_excluded_data_starts_em
     assert planned(world.view, "web")[0].names == ("uploads",)
     world.lose(A)
     (row,) = planned(world.view, "web")
-    assert ({one.name for one in row.parts}, row.empties) == ({"uploads", "queue"}, ("cache",))
+    assert ({part.name for part in row.parts}, row.empties) == ({"uploads", "queue"}, ("cache",))
     assert (row.replaces, row.node_id) == (A.id, B.id)
     assert "  cache starts empty, because the backup does not have it" in described(world.view, row)
 
@@ -198,7 +200,7 @@ def lines_about_arch(world, row):
 
 def test_a_restore_of_postgres_prefers_the_architecture_of_its_backup_and_warns_of_another():
     world = lost_from_amd64(plain("postgres", "data"), "arm64", "amd64")
-    (row,), (foreign,) = (planned(world.view, "postgres", node=one) for one in (None, "b"))
+    (row,), (foreign,) = (planned(world.view, "postgres", node=name) for name in (None, "b"))
 
     assert (C.id, []) == (row.node_id, lines_about_arch(world, row))
     (line,) = lines_about_arch(world, foreign)
@@ -217,7 +219,7 @@ def test_only_the_lost_replica_is_restored_and_never_onto_the_data_of_another():
     world.back_up()
     world.lose(A)
     (row,) = planned(world.view, "db")
-    assert ([one.node for one in row.parts], world.view.nodes[row.node_id].name) == (["a"], "c")
+    assert ([part.node for part in row.parts], world.view.nodes[row.node_id].name) == (["a"], "c")
     with pytest.raises(Conflict, match="b has its own data"):
         planned(world.view, "db", node="b")
 
@@ -267,7 +269,7 @@ def test_the_takeovers_stay_in_the_events_after_a_restore_has_replaced_the_volum
             world.propose(ClaimTransfer(**named, attempt=transfer.attempt + 1))
             world.propose(ReportTransfer(**named, attempt=transfer.attempt + 1, is_done=True))
     world.do(commands.AdvanceRestore(id=row.id, attempt=1, phase=RestorePhase.OVER))
-    [new] = [one for one in world.view.volume_sets.values() if one.id != old]
+    [new] = [group for group in world.view.volume_sets.values() if group.id != old]
     assert (before, ()) == (takeovers(), new.history)
 
 
@@ -309,7 +311,7 @@ def test_a_trial_reaches_neither_the_network_nor_live_data():
         options={"pid": "host", "shm_size": MIB},
     )
     trial = trial_spec(evolve(spec, task=task), "db.1", row).task
-    sources = {one.target: one.source for one in trial.mounts}
+    sources = {mount.target: mount.source for mount in trial.mounts}
     assert sources == {"/0": staged_name("data", row.staging), "/shared": None, "/nfs": None}
     assert (trial.network_mode, trial.ports, trial.options) == (
         NetworkMode.NONE,

@@ -22,7 +22,7 @@ BOTH = {"shop_rows", "shop_files"}
 def world():
     joint = StandbyPolicy(is_joint=True)
     pairs = {"shop_db": "shop_rows", "shop_web": "shop_files"}.items()
-    made = World(*(evolve(stateful(*one, standby=joint), stack="shop") for one in pairs))
+    made = World(*(evolve(stateful(*pair, standby=joint), stack="shop") for pair in pairs))
     made.night = made.back_up()
     return made
 
@@ -39,7 +39,7 @@ async def test_a_backup_that_was_interrupted_between_two_volumes_reads_both_agai
     run = object.__new__(_Run)
     run._backup, run._session = begin_with_one_part(world), SimpleNamespace(view=world.view)
     ((group,),) = (await run._missing()).values()
-    assert {one.name for one in group} == BOTH
+    assert {data.name for data in group} == BOTH
 
 
 def test_a_restore_and_a_drill_take_all_volumes_from_one_backup(world):

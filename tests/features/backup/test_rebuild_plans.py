@@ -34,7 +34,7 @@ def restored(*parts, on=OLD, slot="1"):
     """Return a cluster whose backups 0, 1, ... have one of these parts each."""
     db = service("db", mounts=(Mount(kind=MountKind.VOLUME, source="data", target="/data"),))
     held = HeldVolumes(service="db", slot=slot, node_id=on.id, names=("data",))
-    rows = (Backup(id=str(n), started_at_ms=n, parts=(one,)) for n, one in enumerate(parts))
+    rows = (Backup(id=str(n), started_at_ms=n, parts=(part,)) for n, part in enumerate(parts))
     state = with_hold(view([NEW, OLD], [db], held_volumes=[held]))
     return evolve(state, backups=Map({row.id: row for row in rows}))
 

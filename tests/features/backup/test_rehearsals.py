@@ -47,12 +47,12 @@ def planned(world, *specs, copy=None):
 
 
 def test_the_data_comes_from_one_volume_group_or_else_from_a_backup():
-    joint = [evolve(one, standby=StandbyPolicy(is_joint=True)) for one in (DB, WEB)]
+    joint = [evolve(spec, standby=StandbyPolicy(is_joint=True)) for spec in (DB, WEB)]
     protected, saved = world_with(*joint), World(DB, WEB)
     night = saved.back_up()
     assert protected.row == rehearsals.source_for(protected.view, joint)
     row = planned(saved, DB, WEB, copy=rehearsals.source_for(saved.view, [DB, WEB]))
-    assert (night, {"shop_data", "shop_files"}) == (row.backup, {one.name for one in row.parts})
+    assert (night, {"shop_data", "shop_files"}) == (row.backup, {part.name for part in row.parts})
     saved.do(BeginRestores(restores=(row,)))
 
 
@@ -69,7 +69,7 @@ def test_a_renamed_service_gets_the_data_of_its_volume():
     world.back_up()
     renamed = evolve(DB, name="shop_postgres")
     row = planned(world, renamed, copy=rehearsals.source_for(world.view, [renamed]))
-    assert ["shop_data"] == [one.name for one in row.parts]
+    assert ["shop_data"] == [part.name for part in row.parts]
 
 
 def test_a_first_deploy_runs_on_empty_volumes_without_a_repository():
@@ -88,7 +88,7 @@ def test_a_trial_reaches_nothing_of_production():
     networks, ports = (NetworkUse(name="proxy", external=True),), (Port(target=80, published=80),)
     web = changed(WEB, mounts=mounts, networks=networks, ports=ports)
     task = trial_spec(web, "shop_web.1", planned(StandbyWorld(), web)).task
-    assert ["outside.restore-abc-0", None, None] == [one.source for one in task.mounts]
+    assert ["outside.restore-abc-0", None, None] == [mount.source for mount in task.mounts]
     assert ([("trial-abc", True)], ()) == (
         [(x.name, x.internal) for x in task.networks],
         task.ports,
@@ -101,7 +101,7 @@ def test_a_sidecar_shares_the_network_of_its_main_containers_trial():
     world.do(BeginRestores(restores=(row := planned(world, DB, sidecar),)))
     world.deploy(trial_spec(DB, "shop_db.1", row), trial_spec(sidecar, "shop_web.1", row))
     assert {"shop_db-trial-abc", "shop_web-trial-abc"} == {
-        one.service_name for one in world.view.tasks.values() if one.is_healthy
+        task.service_name for task in world.view.tasks.values() if task.is_healthy
     }
 
 
@@ -143,7 +143,7 @@ def test_a_database_starts_first_and_a_proxy_without_dependencies_last():
 
 
 def test_a_service_that_started_too_early_is_repeated_but_a_migration_is_not():
-    results = {one.name: TrialResult(service=one.name) for one in (DB, WEB)}
+    results = {spec.name: TrialResult(service=spec.name) for spec in (DB, WEB)}
     results["shop_web"] = TrialResult(service="shop_web", failure="exited")
     release = Rehearsal(specs=(DB, WEB))
     assert [WEB] == rehearsals.to_repeat(release, [DB, WEB], results)
@@ -158,7 +158,7 @@ def test_the_leader_drops_only_the_snapshot_that_a_dead_client_has_left():
     assert [] == rehearsals.unused_snapshots(world.view, world.now_ms)
     (drop,) = rehearsals.unused_snapshots(world.view, world.now_ms + 2 * OPEN_MS)
     world.do(drop)
-    assert ["mine"] == [one.label for one in world.row.kept]
+    assert ["mine"] == [snapshot.label for snapshot in world.row.kept]
 
 
 @pytest.mark.parametrize(("after_ms", "failure"), [(0, ""), (2 * OPEN_MS, "it was cancelled")])

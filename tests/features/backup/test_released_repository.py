@@ -81,9 +81,9 @@ async def test_the_state_comes_back_whole(release, restic, view):
 async def test_volumes_paths_and_images_come_back_whole(release, restic, view, tmp_path):
     backup, (image,) = view.backups[max(view.backups)], view.images.values()
     parts = tuple(
-        one for one in backup.parts if one.kind is not PartKind.STATE and not one.recovery
+        part for part in backup.parts if part.kind is not PartKind.STATE and not part.recovery
     )
-    names = [one.name for one in parts if one.kind is PartKind.DATA]
+    names = [part.name for part in parts if part.kind is PartKind.DATA]
     folders = {name: str(tmp_path / "restored" / Path(name).name) for name in names}
     row = Restore(
         id="r", title="t", backup=backup.id, node_id="n", attempt=1, parts=parts, folders=folders

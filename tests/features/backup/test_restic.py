@@ -109,8 +109,8 @@ def described(root):
         digest = hash(content)
         return stat.st_mode, stat.st_uid, stat.st_gid, stat.st_nlink, stat.st_mtime_ns, digest
 
-    paths = (one for one in (root, *root.rglob("*")) if not one.is_socket())
-    return {one.relative_to(root): facts(one) for one in paths}
+    paths = (path for path in (root, *root.rglob("*")) if not path.is_socket())
+    return {path.relative_to(root): facts(path) for path in paths}
 
 
 async def assert_comes_back(restic, path):
@@ -136,7 +136,7 @@ async def test_every_kind_of_file_comes_back(restic, data, monkeypatch):
         path.chmod(0o2750)
         os.setxattr(path, "user.note", b"\0\xff")
     staged = await assert_comes_back(restic, data)
-    assert {os.getxattr(one, "user.note") for one in (staged, staged / "file")} == {b"\0\xff"}
+    assert {os.getxattr(path, "user.note") for path in (staged, staged / "file")} == {b"\0\xff"}
     assert await restic.version() == (0, 14) or (staged / "holes").stat().st_blocks < 100
 
 
@@ -194,7 +194,7 @@ async def test_a_backup_that_the_storage_keeps_stays_listed_and_is_named(
     assert len(world.view.backups) == 2
     (store / "snapshots").chmod(0o700)
     assert (await tidy(), list(world.view.backups)) == ("", [row.id])
-    assert [one.backup for one in await repository.snapshots(restic)] == [row.id]
+    assert [snapshot.backup for snapshot in await repository.snapshots(restic)] == [row.id]
 
 
 async def test_vanishing_files_only_mark_the_part(restic, data):
@@ -279,7 +279,7 @@ def test_half_a_login_is_refused(url):
 @pytest.mark.parametrize("harm", ["zeroed", "cut", "missing"])
 async def test_a_damaged_pack_stages_nothing(restic, store, data, harm, is_drill):
     part = await save(restic, data)
-    pack = max(store.glob("data/*/*"), key=lambda one: one.stat().st_size)
+    pack = max(store.glob("data/*/*"), key=lambda path: path.stat().st_size)
     content = pack.read_bytes()
     pack.unlink()
     if harm != "missing":
@@ -441,7 +441,7 @@ def test_an_interrupted_swap_can_be_repeated(data, kind, crash_at, request, monk
         host_folders.swap(path, "t")
     syncs = iter(range(9))
     host_folders.swap(path, "t")
-    assert [one.read_text() for one in path.iterdir()] == ["new"]
+    assert [other.read_text() for other in path.iterdir()] == ["new"]
     assert Path(retained_name(str(path), "t"), "file").read_text() == "old"
     assert (path.is_symlink(), path.is_mount()) == (kind == "link", kind == "mount")
 

@@ -33,7 +33,7 @@ def test_a_run_waits_for_several_backups_in_a_row():
     own = asyncio.run(running.run(client, tell=told.append))
     *others, last = sorted(client.view.backups)
     assert (2, own.id) == (len(others), last)
-    assert [f"waiting for the backup {one}" for one in others] == [one.text for one in told]
+    assert [f"waiting for the backup {other}" for other in others] == [event.text for event in told]
 
 
 def test_a_run_gives_up_if_the_backups_never_pause():

@@ -42,5 +42,5 @@ def test_doctor_and_alerts_do_not_name_the_copy(state: TaskState) -> None:
 @STATES
 def test_the_overview_does_not_list_the_copy(state: TaskState) -> None:
     survey = surveyed(with_trial(state), NOW_MS)
-    assert [one.name for one in survey.listed] == ["db"]
+    assert [service_state.name for service_state in survey.listed] == ["db"]
     assert len(survey.states) == 2, "the copy keeps its own page"

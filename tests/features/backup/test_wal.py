@@ -39,7 +39,7 @@ def part(**changes):
 
 
 def without(name):
-    return [one for one in BATCHES if one.id != name]
+    return [batch for batch in BATCHES if batch.id != name]
 
 
 def test_the_tags_describe_a_batch():
@@ -50,7 +50,7 @@ def test_the_tags_describe_a_batch():
     ("goal", "names"), [(Goal(position=120), "a"), (Goal(at_ms=250_000), "ab"), (Goal(), "abc")]
 )
 def test_a_restore_reads_only_what_leads_to_its_goal(goal, names):
-    assert names == "".join(one.id for one in needed_for(BASE, goal, BATCHES))
+    assert names == "".join(batch.id for batch in needed_for(BASE, goal, BATCHES))
 
 
 def test_a_restore_never_ends_early_without_a_word():
@@ -71,7 +71,7 @@ def test_a_base_is_shared_for_a_week_while_its_wal_is_whole_and_its_files_are_th
 
 
 def with_backups(parts):
-    rows = [Backup(id=backup_id(at), started_at_ms=at, parts=(one,)) for at, one in parts.items()]
+    rows = [Backup(id=backup_id(at), started_at_ms=at, parts=(part,)) for at, part in parts.items()]
     return View(backups=Map({row.id: row for row in rows}))
 
 

@@ -35,7 +35,7 @@ def test_only_present_tags_of_the_builds_own_platform_are_renamed():
     local = name_on_node("", "base:latest")
     assert {local: "id of base:latest"} == api.tags
     with tarfile.open(fileobj=io.BytesIO(context.getvalue())) as archive:
-        found = {one.name: archive.extractfile(one).read() for one in archive}
+        found = {member.name: archive.extractfile(member).read() for member in archive}
     assert files | {"Dockerfile": f"FROM {local} AS first\n{rest}".encode()} == found
 
 

@@ -45,7 +45,9 @@ def test_the_output_of_a_build_cannot_name_a_task_as_its_step():
     records = {"t1": SimpleNamespace(held=SimpleNamespace(runtime_id="b" * 64))}
     watch = MemoryWatch(lambda: records, lambda: None)
     watch.note_build([f" ---> Running in {letter * 12}" for letter in "bc"])
-    assert [False, True] == [watch.is_step(one) for one in (TASK, TASK.replace("b", "c"))]
+    assert [False, True] == [
+        watch.is_step(container) for container in (TASK, TASK.replace("b", "c"))
+    ]
 
 
 def limit_of(group):

@@ -35,7 +35,9 @@ async def test_a_slow_measurement_holds_up_no_list_and_runs_once_at_a_time() -> 
 
     async def size(within_s: float) -> int | None:
         body = codec.unstructure(ListRequest(kinds=(ItemKind.VOLUME,), sizes_within_s=within_s))
-        [chunk] = [one async for one in inventory.listed(cast(Request, SimpleNamespace(body=body)))]
+        [chunk] = [
+            chunk async for chunk in inventory.listed(cast(Request, SimpleNamespace(body=body)))
+        ]
         return codec.decode(whole_of(chunk), Items).items[0].size_bytes
 
     assert [await size(0.01), await size(0.01)] == [None, None]

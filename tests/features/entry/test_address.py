@@ -150,7 +150,8 @@ async def test_a_node_without_keepalived_names_the_package(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     infos = [
-        {"local": one, "prefixlen": 24, "scope": "global"} for one in ("192.0.2.1", "203.0.113.1")
+        {"local": address, "prefixlen": 24, "scope": "global"}
+        for address in ("192.0.2.1", "203.0.113.1")
     ]
     monkeypatch.setattr(programs, "listed", lambda *_: [{"ifname": "eth0", "addr_info": infos}])
     monkeypatch.setattr(programs, "find", lambda _: None)

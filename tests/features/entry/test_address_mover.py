@@ -33,10 +33,10 @@ async def test_a_call_is_repeated_until_it_succeeds_and_its_failure_is_listed(tm
     for file in (hangs, fails, noted):
         file.touch()
     async with managers(tmp_path, 3, clients=(OPS_PEER,), settings=PATIENT) as cluster:
-        await until(lambda: all(one.manager_node for one in cluster.members))
+        await until(lambda: all(member.manager_node for member in cluster.members))
         parts = {
-            one: cluster.tasks.create_task(AddressMover(one.manager_node).run())
-            for one in cluster.members
+            member: cluster.tasks.create_task(AddressMover(member.manager_node).run())
+            for member in cluster.members
         }
 
         async def listed() -> dict:
@@ -73,7 +73,9 @@ async def test_a_call_is_repeated_until_it_succeeds_and_its_failure_is_listed(tm
             row = await listed()
             assert (["w"], "") == (row["holders"], row["message"])
             requests = [json.loads(line) for line in noted.read_text().splitlines()]
-            assert {("203.0.113.7", "w")} == {(one["address"], one["node"]) for one in requests}
+            assert {("203.0.113.7", "w")} == {
+                (request["address"], request["node"]) for request in requests
+            }
         finally:
             for part in parts.values():
                 part.cancel()

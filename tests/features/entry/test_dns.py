@@ -41,7 +41,7 @@ SILENT = "the entry does not answer there"
 
 def routed(*hosts: str, dns: DnsSettings | None = DNS, **settings: str) -> View:
     """Three nodes with an entry and a service. The first two have A1 and A2, and IPv6."""
-    rule = " || ".join(f"Host(`{one}`)" for one in hosts or (SHOP,))
+    rule = " || ".join(f"Host(`{host}`)" for host in hosts or (SHOP,))
     web = service_spec("web", labels={"traefik.http.routers.web.rule": rule})
     entry = EntrySettings(**settings)
     view = wired(*(evolve(PLAIN, address=f"10.0.0.{number}") for number in (1, 2, 3)))
@@ -202,7 +202,7 @@ TARGETS = st.builds(
 )
 @given(st.lists(TARGETS, max_size=4), st.sets(ADDRESSES | st.just(FOREIGN)))
 def test_no_type_is_emptied_or_added_and_a_second_look_changes_nothing(targets, present):
-    own = frozenset(one for target in targets for one in target.addresses)
+    own = frozenset(address for target in targets for address in target.addresses)
     targets = [
         evolve(x, keeps=x.keeps or x.is_fit, is_steady=x.is_steady and x.is_fit) for x in targets
     ]

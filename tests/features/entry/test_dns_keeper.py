@@ -81,9 +81,12 @@ def shop(tmp_path, capsys, mock):
             return printed.out + " ".join(printed.err.split())
 
         async with managers(tmp_path, count, clients=(OPS_PEER,), settings=PATIENT) as cluster:
-            await until(lambda: all(one.manager_node for one in cluster.members))
-            keepers = [keeping.DnsKeeper(one.manager_node, one.endpoint) for one in cluster.members]
-            parts = [cluster.tasks.create_task(one.run()) for one in keepers]
+            await until(lambda: all(member.manager_node for member in cluster.members))
+            keepers = [
+                keeping.DnsKeeper(member.manager_node, member.endpoint)
+                for member in cluster.members
+            ]
+            parts = [cluster.tasks.create_task(keeper.run()) for keeper in keepers]
             try:
                 await set_up(await cluster.leads())
                 (tmp_path / "token").write_text(TOKEN)

@@ -43,7 +43,7 @@ def look(dns, *serving, domains=(SHOP,), token=TOKEN, writes=True, former=()):
         )
         for number, both in own.items()
     )
-    every = frozenset(one for both in own.values() for one in both)
+    every = frozenset(name for both in own.values() for name in both)
     goal = DnsGoal(dns=dns, domains=domains, targets=targets, own=every, mesh_names=frozenset())
     return report_of(Look(goal=goal, token=f"{token}\n".encode(), writes=writes, former=former))
 
@@ -132,7 +132,7 @@ def test_a_copy_of_a_wildcard_is_proxied_too_and_stays_if_somebody_has_changed_i
     mock.add(f"*.{ZONE}", "A", A1, proxied=True)
     name = f"_acme-challenge.{SHOP}"
     set_challenge(mock.settings, TOKEN.encode(), name, "one", is_present=True)
-    (copy,) = (one for one in mock.records if one["name"] == SHOP)
+    (copy,) = (record for record in mock.records if record["name"] == SHOP)
     assert copy["proxied"]
     copy["content"] = A2
     set_challenge(mock.settings, TOKEN.encode(), name, "one", is_present=False)
@@ -176,7 +176,7 @@ def test_no_call_follows_a_rate_limit(mock):
     domains, mock.most_calls = many_domains(mock), 12
     report = look(mock.settings, 2, 3, domains=domains)
     assert (f"{ZONE}: Please wait", 13) == (report.error, mock.calls)
-    assert 10 == sum(one.addresses == (A2, A3) for one in report.domains)
+    assert 10 == sum(domain.addresses == (A2, A3) for domain in report.domains)
 
 
 @pytest.mark.parametrize("token", ["d3Jvbmc=", "no-base64", "two\nlines", ""])
@@ -237,7 +237,7 @@ def test_cloudflare_keeps_its_proxy_and_comments_and_gets_no_needless_write(mock
     mock.add(SHOP, "A", A1, proxied=True, comment="the shop", tags=["team:web"])
     look(mock.settings, 2, 3)
     found = [(x["content"], x["proxied"], x["comment"], x["tags"]) for x in mock.records[150:]]
-    assert [(one, True, "the shop", ["team:web"]) for one in (A2, A3)] == sorted(found)
+    assert [(address, True, "the shop", ["team:web"]) for address in (A2, A3)] == sorted(found)
     mock.writes.clear()
     assert ("", []) == (look(mock.settings, 2, 3).error, mock.writes)
 

@@ -40,8 +40,8 @@ def requests(measures: Measures) -> tuple[float | None, str]:
 
 def test_rates_add_up_and_the_latency_is_that_of_all_requests() -> None:
     measures = after({"a": node(500), "b": node(0)}, {"a": node(680), "b": node(0, 20)})
-    assert pytest.approx([100, 6, 150]) == [measures.readings[one].value for one in METRICS]
-    assert not any(one.missing for one in measures.readings.values())
+    assert pytest.approx([100, 6, 150]) == [measures.readings[metric].value for metric in METRICS]
+    assert not any(reading.missing for reading in measures.readings.values())
 
 
 def test_the_first_look_gives_no_number() -> None:
@@ -55,7 +55,7 @@ def test_requests_leave_the_window_and_idle_time_grows() -> None:
     looks = [{"a": node(0)}, *[{"a": node(100)}] * 6]
     assert (10, "") == requests(after(*looks[:-1]))
     assert ([0, 0, 0], 10_000) == (
-        [one.value for one in after(*looks).readings.values()],
+        [reading.value for reading in after(*looks).readings.values()],
         after(*looks).idle_ms,
     )
 
@@ -120,7 +120,7 @@ def test_autoscaling_that_lacks_the_entry_is_named(
     setting = Autoscale(min=low, max=3, targets=(Target(metric=metric, value=1),))
     web = evolve(spec("web", *[host("a")] * is_routed), autoscale=setting)
     said = unmeasured(web, has_entry=has_entry)
-    assert ([True] if words else []) == [str(words) in one for one in said]
+    assert ([True] if words else []) == [str(words) in notice for notice in said]
 
 
 def test_options_of_traefik_respect_its_version_and_the_metrics_of_the_user() -> None:

@@ -297,7 +297,7 @@ async def test_a_stack_waits_for_the_one_before_it_and_says_why(tmp_path, monkey
     async def late(self, source, root, folder, *more):
         await until(lambda: "waits its turn" in str(git.view.git_stacks))
         if folder.stack == "shop" and not all(
-            "shop_" in str(git.row(one).events) for one in ("blog", "wiki")
+            "shop_" in str(git.row(stack).events) for stack in ("blog", "wiki")
         ):
             raise Unavailable("no node can build")
         await deploy(self, source, root, folder, *more)

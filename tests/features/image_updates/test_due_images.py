@@ -97,7 +97,9 @@ async def after_a_refused_check(monkeypatch, labels, answer=DENIED, **seen):
 
 
 def messages(view):
-    return [one.message for one in troubles(view, MIDNIGHT_MS) if one.kind is AlertKind.NEW_IMAGE]
+    return [
+        alert.message for alert in troubles(view, MIDNIGHT_MS) if alert.kind is AlertKind.NEW_IMAGE
+    ]
 
 
 async def test_a_failed_check_is_an_alert_where_updates_depend_on_it(monkeypatch):
@@ -149,7 +151,7 @@ def test_status_counts_a_failed_check_as_a_problem_only_where_updates_depend_on_
 
     assert "something is wrong: 1 problem" == verdict
     assert problem.startswith("  - shop_web gets no updates: the login was refused")
-    assert not any("image" in one for one in rest)
+    assert not any("image" in line for line in rest)
     for view in (state({}, **failed), state(AUTO)):
         assert "all is well" == summary(view, [], MIDNIGHT_MS)[0]
 

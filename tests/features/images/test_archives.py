@@ -59,7 +59,7 @@ def test_a_full_cache_keeps_the_layers_of_deployed_images(limit, gone):
     files = [BlobFile(name=name, size=1, idle_s=age) for name, age in ages.items()]
     kept = {"needed": {"sha256:needed"}, "wanted": {"sha256:wanted"}}
     chosen = surplus(files, **kept, limit_bytes=limit, is_thorough=False)
-    assert gone.split() == [one.name for one in chosen]
+    assert gone.split() == [file.name for file in chosen]
 
 
 def test_a_base_that_is_pruned_before_the_load_is_fetched_too(tmp_path):

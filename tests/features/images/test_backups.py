@@ -28,8 +28,8 @@ async def test_blobs_that_all_nodes_lost_come_back_from_a_backup(tmp_path, monke
             shutil.copy(decayed, backup)
         assert not c._cache.busy
 
-        for one in (a, b, c):
-            shutil.rmtree(one.blob_folder)
+        for node in (a, b, c):
+            shutil.rmtree(node.blob_folder)
         async with c.held([image.digest]) as (paths, missing):
             assert not paths
             assert "is on no node that answers" in missing[image.digest]

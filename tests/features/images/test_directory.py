@@ -28,7 +28,10 @@ def keepers(rows):
 
 
 def test_a_late_node_joins_the_end_of_the_chain():
-    assert [one.name for one in location_of(state(A, B, C, D), D.id, DIGEST).upstream] == ["b", "a"]
+    assert [source.name for source in location_of(state(A, B, C, D), D.id, DIGEST).upstream] == [
+        "b",
+        "a",
+    ]
 
 
 def test_a_worker_without_a_task_may_not_have_the_image():
@@ -65,7 +68,7 @@ def test_a_service_without_a_digest_needs_the_image_of_its_name(name, expected):
 
 
 def test_a_node_without_an_engine_keeps_only_what_was_pushed_to_it():
-    b, c = (evolve(one, description=evolve(one.description, runtimes=())) for one in (B, C))
+    b, c = (evolve(node, description=evolve(node.description, runtimes=())) for node in (B, C))
     assert not duties_of(state(A, c), c.id, ()).pinned
     assert DIGEST in duties_of(state(A, b), b.id, ()).pinned
 

@@ -217,7 +217,7 @@ async def test_a_log_near_the_limit_of_its_node_may_lack_its_beginning(tmp_path)
 def test_only_lines_that_were_asked_for_may_be_missing(since_ms, until_ms, times):
     fullness = Fullness(1_000, since_ms, until_ms)
     log = (LogLine(stream="stdout", text="a", at_ms=at_ms) for at_ms in range(5_000, 5_030))
-    assert times == sum(fullness.is_reached_by([one]) for one in log)
+    assert times == sum(fullness.is_reached_by([line]) for line in log)
 
 
 @pytest.mark.parametrize("text", ["a" * 900, "ж" * 450, "<" * 150, "\x1b" * 150, '"' * 450])
@@ -232,4 +232,4 @@ async def test_a_full_log_is_named_unless_it_has_all_lines_that_were_asked_for(t
 
     serve_logs(endpoint := Mock(), lambda _: SimpleNamespace(logs=logs), 1_000)
     chunks = endpoint.on_stream.call_args.args[1](SimpleNamespace(body={"task": "t", "tail": tail}))
-    assert said == [one.body["gap"] async for one in chunks if "gap" in one.body]
+    assert said == [chunk.body["gap"] async for chunk in chunks if "gap" in chunk.body]

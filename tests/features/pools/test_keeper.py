@@ -35,10 +35,10 @@ async def test_a_new_leader_repeats_an_add_under_the_same_name(
     (hangs := tmp_path / "hangs").touch()
     (noted := tmp_path / "add").touch()
     async with managers(tmp_path, 3, clients=(OPS_PEER,)) as cluster:
-        await until(lambda: all(one.manager_node for one in cluster.members))
+        await until(lambda: all(member.manager_node for member in cluster.members))
         parts = {
-            one: cluster.tasks.create_task(keeper.PoolKeeper(one.manager_node, "test").run())
-            for one in cluster.members
+            member: cluster.tasks.create_task(keeper.PoolKeeper(member.manager_node, "test").run())
+            for member in cluster.members
         }
         try:
             options = ("--min", "1", "--max", "2", "--cpus", "2", "--memory", "1G")

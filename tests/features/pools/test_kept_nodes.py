@@ -146,7 +146,7 @@ def test_a_node_stays_until_its_job_is_complete_even_if_the_job_came_after_the_d
     with pytest.raises(Conflict, match="it runs the job sum"):
         world.do(late)
     assert "it runs the job sum" == note(world, IDLE_MS)
-    (task,) = (one for one in world.view.tasks.values() if one.service_name == "sum")
+    (task,) = (task for task in world.view.tasks.values() if task.service_name == "sum")
     world.report(task, TaskState.COMPLETE, Reason.COMPLETED)
     world.settle()
     assert "idle for 0 s of 60 s" == note(world)
@@ -220,7 +220,7 @@ def test_nodes_that_fell_together_stay_and_go_on_when_the_partition_heals():
     world.settle()
     world.look()
     assert ["running"] * 3 == world.phases
-    assert {NodeState.READY} == {one.state for one in world.view.nodes.values()}
+    assert {NodeState.READY} == {node.state for node in world.view.nodes.values()}
 
 
 def test_a_node_has_time_to_follow_the_first_one_that_returns():
@@ -262,7 +262,7 @@ def test_no_dead_host_goes_while_the_provider_fails_or_right_after_an_election()
     answers = [world.listed(*world.names)]
     for leading_ms, phase in ((JOIN_MS - 1, PoolPhase.RUNNING), (JOIN_MS, PoolPhase.REMOVING)):
         step = decide_pool(world.view, world.pool, world.now_ms, answers, leading_ms).step
-        assert [phase] == [one.phase for one in step.state.nodes]
+        assert [phase] == [node.phase for node in step.state.nodes]
 
 
 def test_a_dead_host_stays_while_it_may_run_a_task_that_must_not_run_twice():

@@ -258,7 +258,7 @@ def test_a_pool_with_nodes_is_deleted_only_on_request_and_bad_settings_are_refus
     with pytest.raises(Conflict):
         world.do(RemovePool(name="p"))
     world.do(RemovePool(name="p", keeps_nodes=True))
-    assert {Availability.ACTIVE} == {one.availability for one in world.view.nodes.values()}
+    assert {Availability.ACTIVE} == {node.availability for node in world.view.nodes.values()}
 
 
 def test_a_pool_grows_for_colocated_services_that_no_node_takes():
@@ -285,4 +285,4 @@ def test_only_the_latest_removed_nodes_stay_among_the_members(monkeypatch):
         world.look()
         world.look(after_ms=IDLE_MS)
         world.provide()
-    assert {"revoked", *names[-2:]} == {one.name for one in world.view.members.values()}
+    assert {"revoked", *names[-2:]} == {member.name for member in world.view.members.values()}

@@ -39,7 +39,7 @@ async def test_a_pool_that_takes_writes_but_cannot_read_them_is_unhealthy(host):
     for _ in range(2):
         with pytest.raises(MeshswarmError, match="Input/output error"):
             async with pool.sending(GROUP, "1.1", None) as pieces:
-                _ = [one async for one in pieces]
+                _ = [piece async for piece in pieces]
         seen.append(pool.health.condition())
 
     assert [None, UNREADABLE] == seen
@@ -108,7 +108,7 @@ async def test_three_times_as_many_copies_leave_both_pools_as_large_as_before(ho
             await pool._tend()
         parent = name
         if number in (rounds, 3 * rounds):
-            seen.append([await asyncio.to_thread(settled_use, one) for one in (primary, standby)])
+            seen.append([await asyncio.to_thread(settled_use, side) for side in (primary, standby)])
 
     for early, late in zip(*seen, strict=True):
         assert late.pop("chunks") - early.pop("chunks") < early["file"] // 9  # one may be spare

@@ -152,7 +152,7 @@ async def test_cut_and_damaged_streams_leave_nothing(host):
         raise Unavailable("a part did not arrive")
 
     # The stream's header has 17 bytes, and its last command 10.
-    bad = [each(one) for one in (b"", whole[:17], whole[:MIB], whole[:-10], flipped)]
+    bad = [each(stream) for stream in (b"", whole[:17], whole[:MIB], whole[:-10], flipped)]
     for pieces in (*bad, broken()):
         with pytest.raises(MeshswarmError):
             await standby.receive(GROUP, "1-1-0", None, pieces)
@@ -364,8 +364,8 @@ async def test_data_is_retained_until_it_is_removed_and_then_the_pool_goes(host,
         retained["epoch"],
         list(retained["volumes"]),
     )
-    *chunks, end = [one async for one in retained_data.read(order(retained["id"], host.name))]
-    archive = b"".join(one.payloads[0] for one in chunks)
+    *chunks, end = [piece async for piece in retained_data.read(order(retained["id"], host.name))]
+    archive = b"".join(chunk.payloads[0] for chunk in chunks)
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
         assert (len(archive), b"words") == (end.body, tar.extractfile("./last").read())
     for wrong in (order("..", host.name), order(retained["id"], "..")):
@@ -444,7 +444,7 @@ async def test_the_sweep_spares_the_snapshot_of_a_backup_that_begins_meanwhile(h
     monkeypatch.setattr(pool, "_destroy", begin_backup_first)
     async with AsyncExitStack() as backups, pool.used():
         await pool._tend()
-        assert [True] == [one.exists() for one in snapshots]
+        assert [True] == [snapshot.exists() for snapshot in snapshots]
 
 
 async def test_a_volume_that_has_left_its_volume_group_does_not_return_with_a_snapshot(host):

@@ -18,7 +18,7 @@ ADDRESSES = {A: "127.0.0.2", B: "127.0.0.3", STRANGER: "127.0.0.4"}
 
 
 def volume_groups_of(*nodes: KeyPair) -> list[GroupAssignment]:
-    peers = tuple(GroupPeer(public_key=one.public, address=ADDRESSES[one]) for one in nodes)
+    peers = tuple(GroupPeer(public_key=node.public, address=ADDRESSES[node]) for node in nodes)
     return [GroupAssignment(row=VolumeGroup(id="s", names=("v",), primary=A.id), peers=peers)]
 
 
@@ -42,7 +42,7 @@ def bound(keys: KeyPair) -> socket.socket:
 @asynccontextmanager
 async def running(*ends: End) -> AsyncIterator[None]:
     async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
-        tasks = [group.create_task(one.datagrams.run()) for one in ends]
+        tasks = [group.create_task(end.datagrams.run()) for end in ends]
         await asyncio.sleep(0)
         yield
         for task in tasks:
@@ -63,7 +63,7 @@ async def test_peers_reach_each_other_also_after_a_start_without_a_manager(tmp_p
         for end in (a, b):
             end.datagrams.take(volume_groups_of(A, B))
         await deliver(a, B, b)
-        while not all((tmp_path / one.id).exists() for one in (A, B)):  # noqa: ASYNC110 -- no event
+        while not all((tmp_path / keys.id).exists() for keys in (A, B)):  # noqa: ASYNC110 -- no event
             await asyncio.sleep(0.01)
     assert ({(A.id, b"hello")}, [False, True]) == (set(b.got), b.needs)
     a, b = End(A, tmp_path, port), End(B, tmp_path, port)

@@ -78,7 +78,7 @@ async def test_the_copy_of_another_database_is_retained(node):
     await node.follower(ROW.id).copy(ROW, Source(server=server(2)))
 
     assert {copy_name(ROW)} == (await node.contents(ROW.id)).snapshots
-    assert ["old"] == [one.read_text() for one in node.pool.root.glob("asides/*/name")]
+    assert ["old"] == [path.read_text() for path in node.pool.root.glob("asides/*/name")]
 
 
 async def test_the_old_copy_stays_if_the_disk_refuses_to_rename_the_new_one(node, monkeypatch):

@@ -91,7 +91,7 @@ def test_wal_is_copied_in_batches_from_the_newest_timeline(data, tmp_path, monke
     mark = Mark(position=6 * MIB + 50, flushed=6 * MIB + 90, timeline=2, at_ms=1)
 
     assert 6 * MIB == archive.copy_wal(data, tmp_path / "one", 4 * MIB + 7, mark)
-    assert {names[0], names[2]} == {one.name for one in (tmp_path / "one").iterdir()}
+    assert {names[0], names[2]} == {path.name for path in (tmp_path / "one").iterdir()}
     assert mark.position == archive.copy_wal(data, tmp_path / "two", 6 * MIB, mark)
     with pytest.raises(NotFound):
         archive.copy_wal(data, tmp_path / "three", 3 * MIB, mark)

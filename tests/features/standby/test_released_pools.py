@@ -34,7 +34,7 @@ def released(release, tmp_path):
     """Yield the group's row, the pools of its primary and its standby, and the engine's client."""
     unpack_volumes(release, tmp_path, "pools", "files")
     rows = asyncio.run(last_state(release, tmp_path / "data")).volume_sets.values()
-    (row,) = (one for one in rows if VOLUME in one.names)
+    (row,) = (group for group in rows if VOLUME in group.names)
     settings = AgentSettings(
         volume_pool_dir=str(tmp_path / "pools"), volume_pool_max_bytes=256 << 20
     )
@@ -68,8 +68,8 @@ def shown_by(engine):
 @pytest.mark.parametrize(("release", "copied"), COPIED.items(), ids=list(COPIED))
 async def test_both_pools_open_whole_and_go_on_with_differences(released, copied, tmp_path):
     row, primary, standby, engine = released
-    written = {one.name: facts_of(one) for one in (tmp_path / "files").iterdir()}
-    kept = [one.name for one in row.kept]
+    written = {path.name: facts_of(path) for path in (tmp_path / "files").iterdir()}
+    kept = [snapshot.name for snapshot in row.kept]
 
     def in_snapshot(pool, name):
         return facts_of(pool.root / "sets" / row.id / "snapshots" / name / "data/volumes" / VOLUME)

@@ -47,7 +47,7 @@ def kept(release, tmp_path_factory):
     folder = tmp_path_factory.mktemp("released")
     unpack_volumes(release, folder, "pools", "repository")
     view = asyncio.run(last_state(release, folder / "data"))
-    (row,) = (one for one in view.volume_sets.values() if one.policy.streams)
+    (row,) = (group for group in view.volume_sets.values() if group.policy.streams)
     cluster_id = owner_of(folder / "data").cluster_id
     with raised("a") as rig:
         (engine := Engine(rig, "a")).boot()

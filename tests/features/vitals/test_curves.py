@@ -72,7 +72,7 @@ def test_a_request_is_an_error_if_its_client_gives_up_after_a_long_wait():
         for protocol in ("http", "sse")
         for kind, bound, number in (*parts, ("count", "", 10))
     )
-    found = {key: (one.requests, one.errors) for _, key, one in answers_in(page)}
+    found = {key: (counts.requests, counts.errors) for _, key, counts in answers_in(page)}
 
     assert {CLIENTS: (20, 7), 0: (20, 7)} == found
 
@@ -81,7 +81,7 @@ def seen_by_clients(*rows):
     line = "traefik_{}_request_duration_seconds_count"
     line += '{{protocol="{}",code="{}",service="w-s@file"}} {}'
     page = "\n".join(line.format(*row) for row in rows)
-    (counts,) = (one for _, key, one in answers_in(page) if key == CLIENTS)
+    (counts,) = (counts for _, key, counts in answers_in(page) if key == CLIENTS)
     return counts.requests, counts.errors
 
 
@@ -93,15 +93,15 @@ def test_the_answers_of_middlewares_do_not_thin_out_the_errors():
 
 def test_a_grpc_call_is_an_error_if_its_status_blames_the_server():
     calls = {0: 1, 2: 2, 5: 4, 13: 8, 14: 16}
-    rows = [(of, "grpc", *one) for of in ("router", "service") for one in calls.items()]
+    rows = [(of, "grpc", *pair) for of in ("router", "service") for pair in calls.items()]
     assert (31, 24) == seen_by_clients(*rows)
 
 
 def test_the_result_of_a_grpc_call_with_status_2_is_unknown():
     line = 'traefik_service_request_duration_seconds_count{{protocol="grpc",code="{}",{}}} {}'
     page = "\n".join(line.format(code, 'service="2+w-s@file"', 40 + code) for code in (0, 2))
-    grown = growth({}, {one[:2]: one[2] for one in answers_in(page)})
-    assert [(82, 42)] == [(one.requests, one.unknown) for _, key, one in grown if key == 2]
+    grown = growth({}, {answer[:2]: answer[2] for answer in answers_in(page)})
+    assert [(82, 42)] == [(counts.requests, counts.unknown) for _, key, counts in grown if key == 2]
 
 
 def test_cancelled_requests_are_no_errors_where_the_buckets_do_not_show_the_wait():
@@ -112,7 +112,7 @@ def test_the_results_of_traefiks_checks_are_read_as_they_are_now():
     line = 'traefik_service_server_up{{service="{}-s@file",url="http://10.0.0.{}:80"}} {}'
     rows = [("1+w", 1, 1), ("1+w", 2, 1), ("2+w", 3, 0)]
     found = answers_in("\n".join(line.format(*row) for row in rows))
-    counters = {one[:2]: one[2] for one in found}
+    counters = {path[:2]: path[2] for path in found}
 
     assert [("s", 1, Counts(passing=2)), ("s", 2, Counts(failing=1))] == found
     assert found == list(growth(counters, counters))
@@ -125,7 +125,7 @@ def test_a_week_is_kept_as_means_with_marks_and_gaps(tmp_path):
     points = read_points(tmp_path, "node/../a", times[-1])
     assert [Point(times[2], cores=2.5, has_takeover=True), Point(times[4], cores=4)] == points
     drawn = week_of(points)
-    assert (["takeover"], 2) == ([one[0] for one in drawn.marks], drawn.curves[0][2].count("M"))
+    assert (["takeover"], 2) == ([mark[0] for mark in drawn.marks], drawn.curves[0][2].count("M"))
 
 
 def test_a_release_is_marked_once():
@@ -185,9 +185,9 @@ def test_a_running_service_that_nobody_measured_is_not_idle():
 
 def test_unknown_values_lower_no_mean_and_leave_a_gap(tmp_path):
     for step, values in enumerate([(None, 2, None, 2), (None, None), (1,)]):
-        add_points(tmp_path, [("web", Point(step * STEP_MS, one, None, 5)) for one in values])
+        add_points(tmp_path, [("web", Point(step * STEP_MS, value, None, 5)) for value in values])
     points = read_points(tmp_path, "web", 3 * STEP_MS)
 
-    assert [2, None, 1] == [one.cores for one in points]
+    assert [2, None, 1] == [point.cores for point in points]
     lines = {title: path.count("M") for title, _, path in week_of(points).curves}
     assert {"Processor": 2, "Requests": 1, "Errors": 1} == lines

@@ -88,7 +88,7 @@ def test_a_lost_node_does_not_explain_a_release_that_fails_requests():
     watch(shop, {1: answers(2), 2: answers(1, 1)})
     down = evolve(shop.view.node_named("n1"), state=NodeState.DOWN, since_ms=shop.now_ms)
     found = problems_in(evolve(shop.view, nodes=shop.view.nodes.set(down.id, down)), shop.now_ms)
-    causes = {one.key: one.cause for one in found}
+    causes = {problem.key: problem.cause for problem in found}
     assert ("", "") == (causes["node_down/n1"], causes["rollout_failed/web"])
 
 
@@ -108,7 +108,7 @@ def test_a_single_replica_is_compared_with_the_time_before():
 
 def test_an_outage_that_began_just_before_the_release_is_what_it_is_compared_with():
     def before(*counts):
-        return baseline([Interval(0, 0, one) for one in counts])
+        return baseline([Interval(0, 0, count) for count in counts])
 
     assert answers(12, 12) == before(answers(200), answers(6, 6), answers(6, 6))
     assert answers(240, 12) == before(answers(200, 12), answers(40))
@@ -118,7 +118,7 @@ def test_an_outage_that_began_just_before_the_release_is_what_it_is_compared_wit
 def test_the_last_answers_of_the_old_task_do_not_end_the_slow_start_of_the_new_one():
     shop = waiting_shop(1, order=UpdateOrder.START_FIRST)
     shop.until_running(2)
-    assert [TaskState.RUNNING] == [one.status.state for one in shop.of_revision(1)]
+    assert [TaskState.RUNNING] == [task.status.state for task in shop.of_revision(1)]
     known = Evidence(edition=shop.rollout.edition, before=answers(100))
     starting = {CLIENTS: answers(4, 4), 0: Counts(unreached=16)}
     for counts in (*3 * [{CLIENTS: answers(4), 0: answers(4)}], *25 * [starting]):

@@ -46,7 +46,7 @@ def unpacked(data: bytes, step: int = 1 << 20) -> bytes:
 
 def members(data: bytes) -> dict[str, bytes]:
     with tarfile.open(fileobj=io.BytesIO(data)) as tar:
-        return {one.name: data[one.offset_data :][: one.size] for one in tar}
+        return {member.name: data[member.offset_data :][: member.size] for member in tar}
 
 
 @pytest.mark.parametrize("step", [1, 511, 512, 700, 1 << 20])
@@ -93,10 +93,10 @@ async def test_a_node_keeps_the_last_backups_of_each_volume_and_each_once(tmp_pa
     for name in (other, *names):
         await kept.keep(name, pieces(packed(archive())), 2)
     await kept.keep(names[-1], pieces(b"a repeated order reads nothing"), 2)
-    assert [one.name for one in await kept.listed()] == [*names[1:], other]
+    assert [backup.name for backup in await kept.listed()] == [*names[1:], other]
     after_clock_was_set_back = backup_name("v", 0, 12)
     await kept.keep(after_clock_was_set_back, pieces(packed(archive())), 1)
-    assert [one.name for one in await kept.listed()] == [after_clock_was_set_back, other]
+    assert [backup.name for backup in await kept.listed()] == [after_clock_was_set_back, other]
     with pytest.raises(Invalid):
         await kept.remove(f"../{other}")
 

@@ -71,7 +71,7 @@ def ways(view):
 
 
 def warnings(view, now_ms=FOUR_MS):
-    return [one.what for one in check_backups(view, now_ms) if one.level.value != "ok"]
+    return [finding.what for finding in check_backups(view, now_ms) if finding.level.value != "ok"]
 
 
 def to_node(name):
@@ -108,7 +108,7 @@ def test_every_front_end_tells_the_outage_and_none_advises_the_empty_start():
     assert str(first.says[1]).startswith("shop_db is down until you act")
     assert "meshswarm backup restore shop_db" in str(first.says[3]) == str(page.says[2])
     assert first.rows[0].button is None
-    assert not any(one.is_advised for one in page.buttons)
+    assert not any(button.is_advised for button in page.buttons)
     restore, empty = page.buttons[:2]
     assert "Restore the backup of 2030-01-31 04:00 UTC? Later writes are lost." == restore.asks
     assert "meshswarm backup restore shop_db --yes" == restore.command
@@ -128,7 +128,7 @@ def test_every_front_end_tells_the_outage_and_none_advises_the_empty_start():
 def test_only_what_the_cluster_cannot_mend_is_an_outage(db, said):
     hosts = shop(db=db)
     assert [] == list(outages(hosts.view))
-    assert said == [str(one) for one in outages(lost(hosts))]
+    assert said == [str(outage) for outage in outages(lost(hosts))]
 
 
 def test_the_alert_lasts_until_the_service_runs_again():
@@ -145,12 +145,12 @@ def test_the_alert_lasts_until_the_service_runs_again():
 
 def test_data_that_is_gone_from_its_node_is_an_outage():
     view, gone = shop().view, DataGone("shop_data", "a", "Restore it")
-    (task,) = (one for one in view.tasks.values() if one.is_live)
+    (task,) = (task for task in view.tasks.values() if task.is_live)
     said = evolve(task.status, state=TaskState.PREPARING, reason=gone.reason, message=gone.message)
     view = evolve(view, tasks=Map({**view.tasks, task.id: evolve(task, status=said)}))
-    assert ["shop_data is gone from a"] == [one.cause for one in outages(view)]
+    assert ["shop_data is gone from a"] == [outage.cause for outage in outages(view)]
     assert "meshswarm why shop_db" == next(check_outages(view, outages(view))).hint
-    assert ["wait", "backup", "empty"] == [one.kind for one in ways(backed_up(view))]
+    assert ["wait", "backup", "empty"] == [way.kind for way in ways(backed_up(view))]
     assert "is replaced too" in ways(backed_up(view))[1].harm
 
 
@@ -173,7 +173,7 @@ def test_a_backup_on_a_node_is_offered_if_that_node_is_up(keeper):
     run = evolve(run, phase=RunPhase.COMPLETE, message=f"NAME is kept on {keeper}")
     found = ways(evolve(hosts.view, runs=Map({run.service_id: run})))[1:-1]
     expected = ["meshswarm volume restore shop_data NAME --node c"] if keeper == "c" else []
-    assert expected == [one.command for one in found]
+    assert expected == [path.command for path in found]
 
 
 @pytest.mark.parametrize(
@@ -211,7 +211,7 @@ def test_troubles_of_backups_are_alerts_and_findings():
 def test_the_metric_counts_only_whole_backups():
     view, (metric,) = shop().view, SECTIONS["Backups"]
     states = (view, backed_up(view, evolve(PART, failure="full")), backed_up(view))
-    found = [list(metric.samples(Facts("prod", {}, one, 0))) for one in states]
+    found = [list(metric.samples(Facts("prod", {}, state, 0))) for state in states]
     assert [[], [((), 0)], [((), FOUR_MS / 1_000)]] == found
 
 
@@ -228,7 +228,7 @@ def test_the_empty_start_is_named_only_among_the_ways_out():
     lines = in_lines(why(view, view.find_service("shop_db"), FOUR_MS), FOUR_MS, {})
     assert 1 == "".join(lines).count("volume forget")
     page = service_page(scene(view), "shop_db")
-    texts = [text for one in page.says for text in (str(one), *one.details)]
+    texts = [text for sentence in page.says for text in (str(sentence), *sentence.details)]
     assert 1 == "".join([*texts, page.rows[0].detail]).count("volume forget")
 
 

@@ -33,7 +33,9 @@ from tests.support.standby_world import A, B, C, StandbyWorld, stateful
 
 
 def troubles(state, now_ms=NOW_MS):
-    return {one.key: one.cause for one in problems_in(state, now_ms) if one.is_trouble}
+    return {
+        problem.key: problem.cause for problem in problems_in(state, now_ms) if problem.is_trouble
+    }
 
 
 def exempt(world):
@@ -76,10 +78,10 @@ def test_every_report_gives_the_code_and_puts_the_cause_first():
     effects = {"service_stuck/db": "node_down/a", "takeover_waits/data": "node_down/a"}
     causes = {"node_down/a": "", "backup_lacking/backup": ""}
     assert causes | effects == troubles(world.view, world.now_ms)
-    alerts = {one.code for one in firing(world.view, world.now_ms) if not one.cause}
+    alerts = {alert.code for alert in firing(world.view, world.now_ms) if not alert.cause}
     assert {"node_down", "service_stuck", "takeover_waits"} == alerts
     findings = list(findings_of(found))
-    assert alerts < {row_of(one)["code"] for one in findings}
+    assert alerts < {row_of(finding)["code"] for finding in findings}
     assert next(in_words(findings, None, show_all=False)).startswith("warning: node a is down")
     assert (
         why(world.view, world.view.find_service("db"), world.now_ms)
@@ -89,14 +91,16 @@ def test_every_report_gives_the_code_and_puts_the_cause_first():
     (cause,) = causes_in(world.view, {"db"}, world.now_ms)
     assert cause.startswith("cause: node a is down")
     remedies = problem_row(found[0])["remedies"]
-    assert ["", "meshswarm volume takeover data"] == [one["command"] for one in remedies]
+    assert ["", "meshswarm volume takeover data"] == [remedy["command"] for remedy in remedies]
 
 
 def test_a_copy_that_the_only_manager_could_not_promote_is_a_problem():
     world = StandbyWorld(A, evolve(B, role=NodeRole.WORKER), evolve(C, role=NodeRole.WORKER))
     world.deploy(stateful("db", "data"))
     assert A.id == exempt(world).row.primary
-    (problem,) = (one for one in problems_in(world.view, world.now_ms) if one.is_trouble)
+    (problem,) = (
+        problem for problem in problems_in(world.view, world.now_ms) if problem.is_trouble
+    )
     assert Code.STANDBY_WEAK is problem.code
     assert problem.text.endswith("its vote; use three managers, of which one may be a witness")
 
@@ -132,7 +136,7 @@ def test_a_service_that_stays_down_raises_an_alert_although_it_does_not_crash():
     waiting = task(WEB, 1, None, TaskState.PENDING, reason=Reason.NO_SUITABLE_NODE)
     state = view([UP], [WEB], [evolve(waiting, status=evolve(waiting.status, since_ms=NOW_MS))])
     assert [] == firing(state, NOW_MS + DOWN_MS - 1)
-    assert ["service_down/web"] == [one.key for one in firing(state, NOW_MS + DOWN_MS)]
+    assert ["service_down/web"] == [alert.key for alert in firing(state, NOW_MS + DOWN_MS)]
 
 
 def test_a_replica_that_starts_beside_others_is_a_problem_only_if_that_lasts():
@@ -140,7 +144,7 @@ def test_a_replica_that_starts_beside_others_is_a_problem_only_if_that_lasts():
     starting = task(web, 2, UP, TaskState.PREPARING, reason=Reason.PULLING_IMAGE)
     starting = evolve(starting, status=evolve(starting.status, since_ms=NOW_MS))
     state = view([UP], [web], [task(web, 1, UP), starting])
-    assert [NOTE] == [one.severity for one in problems_in(state, NOW_MS)]
+    assert [NOTE] == [problem.severity for problem in problems_in(state, NOW_MS)]
     assert {"service_short/web": ""} == troubles(state, NOW_MS + WAIT_MS)
 
 
@@ -155,7 +159,7 @@ def test_a_chain_of_causes_folds_under_its_beginning():
     full = node("a", state=NodeState.READY)
     full = evolve(full, description=evolve(full.description, low_disk="/ has 1 MiB free"))
     tasks = [
-        evolve(one, status=evolve(one.status, reason=Reason.DISK_FULL)) for one in crashed(db)
+        evolve(task, status=evolve(task.status, reason=Reason.DISK_FULL)) for task in crashed(db)
     ] + crashed(web)
     state = view([full], [db, web], tasks)
     chain = {"disk_low/a": "", "crash_loop/db": "disk_low/a", "crash_loop/web": "crash_loop/db"}
@@ -185,7 +189,7 @@ def test_a_long_reason_becomes_a_detail_and_no_sentence_is_cut_in_the_middle():
 
 
 def test_no_two_codes_share_a_label():
-    assert len(Code.__members__) == len({one.label for one in Code})
+    assert len(Code.__members__) == len({code.label for code in Code})
 
 
 def test_a_deploy_that_the_cluster_has_rolled_back_is_a_warning_and_an_alert_for_a_while():
@@ -197,7 +201,7 @@ def test_a_deploy_that_the_cluster_has_rolled_back_is_a_warning_and_an_alert_for
         end(world, "shop_migrate", TaskState.COMPLETE)
         work(world, 50)
     assert "release_undone/shop" in troubles(world.view, world.now_ms)
-    assert ["rollout_failed/shop"] == [one.key for one in firing(world.view, world.now_ms)]
+    assert ["rollout_failed/shop"] == [alert.key for alert in firing(world.view, world.now_ms)]
     assert "release_undone/shop" not in troubles(world.view, world.now_ms + ROLLED_BACK_MS)
 
 
@@ -247,14 +251,15 @@ def test_each_takeover_of_a_day_has_its_own_loss():
     world.deploy(evolve(stateful("db", "data"), stack="shop"))
     for _ in range(2):
         primary, standby = (
-            world.view.nodes[one] for one in (world.row.primary, world.row.standbys[0].node_id)
+            world.view.nodes[node_id]
+            for node_id in (world.row.primary, world.row.standbys[0].node_id)
         )
         world.kill(primary)
         world.wait(15_000)
         world.offer(standby, age_ms=2_000)
         world.revive(primary)
         world.wait(120_000)
-    (loss,) = (one for one in problems_in(world.view, world.now_ms) if one.is_loss)
+    (loss,) = (problem for problem in problems_in(world.view, world.now_ms) if problem.is_loss)
     said = "shop lost at most 15 s of writes in the last of 2 takeovers, from b to c"
     assert (said, 14_600) == (loss.sentence, loss.lost_ms)
     earlier = "earlier, b has taken data over from a, with a loss of at most 15 s of writes"

@@ -19,7 +19,7 @@ GIB = 1 << 30
 
 
 def found(cluster, code, now_ms=NOW_MS):
-    return [one for one in problems_in(cluster, now_ms) if one.code is code]
+    return [problem for problem in problems_in(cluster, now_ms) if problem.code is code]
 
 
 def killed_at(at_ms):
@@ -34,7 +34,7 @@ def test_a_kill_at_a_memory_limit_is_a_warning_and_an_alert_for_ten_minutes():
     [problem] = found(cluster, Code.MEMORY_LIMIT, NOW_MS + 599_000)
     assert problem.sentence.startswith("db reached its memory limit of 300 MiB: the kernel killed")
     assert problem.command == "meshswarm service update db --limit-memory 600M"
-    assert ["memory_limit"] == [one.kind.value for one in troubles(cluster, NOW_MS)]
+    assert ["memory_limit"] == [alert.kind.value for alert in troubles(cluster, NOW_MS)]
     assert not found(cluster, Code.MEMORY_LIMIT, NOW_MS + 600_000)
     assert not found(killed_at(0), Code.MEMORY_LIMIT)
 
@@ -42,7 +42,7 @@ def test_a_kill_at_a_memory_limit_is_a_warning_and_an_alert_for_ten_minutes():
 def test_each_reported_kill_is_an_event():
     before, after = killed_at(NOW_MS - 20_000), killed_at(NOW_MS)
     for events in (past(after), changes(before, after)):
-        assert [NOW_MS] == [one.at_ms for one in events if one.event == "process killed"]
+        assert [NOW_MS] == [event.at_ms for event in events if event.event == "process killed"]
 
 
 def described(*conditions, **facts):

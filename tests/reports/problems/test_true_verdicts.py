@@ -16,7 +16,7 @@ HOSTS = tuple(Host(name=name) for name in "abc")
 def test_a_global_service_without_any_node_is_a_warning_and_raises_no_alert():
     drained = evolve(node("a"), availability=Availability.DRAIN)
     state = view([drained], [service("agent", mode=Mode.GLOBAL)], [])
-    (found,) = (one for one in problems_in(state, NOW_MS) if one.is_trouble)
+    (found,) = (problem for problem in problems_in(state, NOW_MS) if problem.is_trouble)
     said = "agent runs nowhere: each node is drained, or does not meet its constraints"
     assert (said, None) == (found.sentence, found.alert)
 
@@ -35,5 +35,5 @@ def test_a_global_service_without_any_node_is_a_warning_and_raises_no_alert():
     ],
 )
 def test_the_indirect_effects_of_a_lost_host_fold_under_it(apps):
-    steps = (*(Step(verb=Verb.DEPLOY, app=one) for one in apps), Step(verb=Verb.LOSE, app=apps[0]))
+    steps = (*(Step(verb=Verb.DEPLOY, app=app) for app in apps), Step(verb=Verb.LOSE, app=apps[0]))
     assert {} == Play(Story(hosts=HOSTS, copy_s=20, steps=steps)).until().objections

@@ -51,7 +51,9 @@ def never_tries_again(patch: pytest.MonkeyPatch) -> None:
     right = decide.services_to_visit
 
     def to_visit(view: Any, changed: Any) -> list[Any]:
-        return [one for one in right(view, changed) if one not in view.unplaced]
+        return [
+            service_id for service_id in right(view, changed) if service_id not in view.unplaced
+        ]
 
     patch.setattr(decide, "services_to_visit", to_visit)
 

@@ -73,8 +73,12 @@ def prefers_the_older_copy(patch: pytest.MonkeyPatch) -> None:
     """The leader takes the oldest of the offers."""
 
     def best_offer(view: View, row: VolumeGroup) -> tuple[NodeId, Offer] | None:
-        offers = [(one.node_id, one.offer) for one in row.standbys if one.offer is not None]
-        return min(offers, key=lambda one: order_of(one[1].snapshot), default=None)
+        offers = [
+            (standby.node_id, standby.offer)
+            for standby in row.standbys
+            if standby.offer is not None
+        ]
+        return min(offers, key=lambda offer: order_of(offer[1].snapshot), default=None)
 
     patch.setattr(takeovers, "best_offer", best_offer)
 
@@ -98,9 +102,11 @@ def believes_the_disk(patch: pytest.MonkeyPatch) -> None:
             return None
         retained_data, host = keeper._parts[False].pool._storage.retained_data, keeper._agent.host
         (live,) = (
-            one for one in retained_data if (one.group_id, one.epoch) == (row.id, report.epoch)
+            retained
+            for retained in retained_data
+            if (retained.group_id, retained.epoch) == (row.id, report.epoch)
         )
-        last_ms = max((one[-1] for one in live.data.values() if one), default=0)
+        last_ms = max((writes[-1] for writes in live.data.values() if writes), default=0)
         ago_ms = round(1_000 * asyncio.get_running_loop().time()) - last_ms
         return evolve(report, written_ms=host.wall_ms() - ago_ms)
 

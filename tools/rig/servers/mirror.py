@@ -43,13 +43,15 @@ def stock() -> Path:
 
     def build(folder: Path) -> None:
         makers = {BUSYBOX: _busybox, PYTHON: _python, TRAEFIK: _traefik}
-        makers |= {f"postgres:{one}": partial(_postgres, one) for one in postgres.RELEASES}
+        makers |= {
+            f"postgres:{release}": partial(_postgres, release) for release in postgres.RELEASES
+        }
         with filling(folder) as url:
             for name, make in makers.items():
                 _push_image(url, name, make())
 
     sources = (__file__, image.__file__, postgres.__file__, postgres.ENTRYPOINT)
-    texts = [Path(one).read_text() for one in sources]
+    texts = [Path(source).read_text() for source in sources]
     return disks.cached("mirror", (TRAEFIK, with_engine.TRAEFIK, *texts), build)
 
 

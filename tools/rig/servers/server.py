@@ -198,7 +198,7 @@ class Server:
         descriptor = os.open(self.path("/"), os.O_RDONLY)
         try:
             # The same request would stop any other file system, also this machine's own.
-            if os.fstat(descriptor).st_dev not in (one.stat().st_rdev for one in self._loops()):
+            if os.fstat(descriptor).st_dev not in (loop.stat().st_rdev for loop in self._loops()):
                 raise RuntimeError(f"the root of {self.name} is not on {self.disk}")
             fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", NO_LOG_FLUSH))
         finally:
@@ -213,7 +213,7 @@ class Server:
 
     def _loops(self) -> list[Path]:
         devices = call("losetup", "--noheadings", "--output=NAME", "--associated", self.disk)
-        return [Path(one) for one in devices.split()]
+        return [Path(word) for word in devices.split()]
 
     def _until(self, holds: Callable[[], bool], goal: str) -> None:
         deadline = time.monotonic() + PATIENCE_S
@@ -261,7 +261,7 @@ class Server:
 def _inherit_limits(group: Path) -> None:
     """Give a new control group what it needs before a process can join it."""
     if (offered := group.parent / "cgroup.controllers").exists():
-        if wanted := " ".join(f"+{one}" for one in offered.read_text().split()):
+        if wanted := " ".join(f"+{word}" for word in offered.read_text().split()):
             (group.parent / "cgroup.subtree_control").write_text(wanted)
     elif (group / "cpuset.cpus").exists():
         for name in ("cpuset.cpus", "cpuset.mems"):

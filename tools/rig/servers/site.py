@@ -56,7 +56,10 @@ class Site:
         """The first folder of the laptop's `PATH`."""
         self.home.mkdir()
         self.programs.mkdir()
-        names = (f"Host {one.name}\n    HostName {one.address}\n" for one in self.servers.values())
+        names = (
+            f"Host {server.name}\n    HostName {server.address}\n"
+            for server in self.servers.values()
+        )
         self.ssh_config.write_text("".join(names) + SSH_OPTIONS.format(key=disks.key()))
         self.add_program("ssh", str(shutil.which("ssh")), "-F", str(self.ssh_config))
         self.add_program("meshswarm", sys.executable, "-P", "-m", "meshswarm")
@@ -126,15 +129,15 @@ class Site:
     def journals(self, lines: int = 60) -> str:
         """Return the last lines that the nodes have logged, for the report of a failure."""
         reading = f"journalctl --unit meshswarm --lines {lines} --output cat --no-pager"
-        running = (one for one in self.servers.values() if one.is_on)
-        return "\n".join(f"--- {one.name}\n{one.try_(reading).stdout}" for one in running)
+        running = (server for server in self.servers.values() if server.is_on)
+        return "\n".join(f"--- {server.name}\n{server.try_(reading).stdout}" for server in running)
 
 
 def _folder_for_disks(rig: Rig, chosen: Collection[Disk]) -> Path:
     """Return a folder in memory if this machine has plenty, since servers sync very often."""
     free = re.findall(r"^MemAvailable: +(\d+) kB", Path("/proc/meminfo").read_text(), re.MULTILINE)
     wanted = len(chosen) * DISK_IN_MEMORY_BYTES
-    fits = all(one.fits_in_memory for one in chosen) and int(free[0]) * 1024 > wanted
+    fits = all(disk.fits_in_memory for disk in chosen) and int(free[0]) * 1024 > wanted
     return rig.disk("servers", wanted) if fits else rig.scratch
 
 

@@ -161,7 +161,9 @@ def connect(image: Path) -> None:
         return
     remove()
     FOLDER.mkdir(mode=0o700)
-    names = "".join(f"Host {one.name}\n    HostName {one.address}\n" for one in MACHINES)
+    names = "".join(
+        f"Host {machine.name}\n    HostName {machine.address}\n" for machine in MACHINES
+    )
     SSH_CONFIG.write_text(names + SSH_OPTIONS.format(key=image / KEY, folder=FOLDER))
     for name in (KERNEL, INITRD):
         shutil.copy(image / name, FOLDER)

@@ -181,7 +181,8 @@ def new_cluster(further: Mapping[str, bytes]) -> None:
     for process in (*MACHINES, MANAGER):
         process.power_off()
     workers = [
-        NewNode(name=one.name, config=one.file("toml"), key=one.file("key")) for one in MACHINES
+        NewNode(name=machine.name, config=machine.file("toml"), key=machine.file("key"))
+        for machine in MACHINES
     ]
     manager = NewNode(
         name=MANAGER.name,
@@ -195,7 +196,7 @@ def new_cluster(further: Mapping[str, bytes]) -> None:
     write_cluster([manager, *workers], name="cut", client=CONTEXT, client_key=key, force=True)
     example, python = layout.example_text("meshswarm.service"), f"{image.VENV}/bin/python"
     unit = layout.unit_text(example, layout.CONFIG, [python, "-m", "meshswarm"])
-    own = [path for one in workers for path in (one.config, one.key)]
+    own = [path for worker in workers for path in (worker.config, worker.key)]
     files = {
         layout.UNIT: unit.replace("node.toml", "%H.toml").encode(),  # the name of the host
         **further,
@@ -228,11 +229,11 @@ def start(*machines: Machine) -> None:
 
     def are_ready() -> bool:
         try:
-            nodes = [one for one in _view().nodes.values() if one.state is NodeState.READY]
+            nodes = [node for node in _view().nodes.values() if node.state is NodeState.READY]
         except Unavailable:  # the manager is starting
             return False
-        return {one.name for one in machines} <= {
-            one.name for one in nodes if one.description.keeps_volume_groups
+        return {machine.name for machine in machines} <= {
+            node.name for node in nodes if node.description.keeps_volume_groups
         }
 
     for machine in machines:
@@ -289,12 +290,12 @@ def protected() -> tuple[Machine, Machine]:
     def is_whole() -> bool:
         row = _volume_group()
         is_settled = row.is_ready and row.takeover is None and not row.dropped
-        return is_settled and [CopyState.WHOLE] == [one.state for one in row.standbys]
+        return is_settled and [CopyState.WHOLE] == [standby.state for standby in row.standbys]
 
     start(*MACHINES)
     wait_until(is_whole, "the standby has a whole copy")
     name = _view().nodes[_volume_group().primary].name
-    primary, second = sorted(MACHINES, key=lambda one: one.name != name)
+    primary, second = sorted(MACHINES, key=lambda machine: machine.name != name)
     return primary, second
 
 
@@ -349,8 +350,8 @@ def _rows(machine: Machine) -> set[int]:
 def _check_rows(machine: Machine, before: Collection[int], writer: Writer, until_s: float) -> None:
     """Check that the database has the earlier rows, all that were confirmed by then, and only rows
     that a client has sent."""
-    rows, confirmed = _rows(machine), {one.number for one in writer.confirmed}
-    claimed = {one.number for one in writer.confirmed if one.confirmed_s <= until_s}
+    rows, confirmed = _rows(machine), {write.number for write in writer.confirmed}
+    claimed = {write.number for write in writer.confirmed if write.confirmed_s <= until_s}
     report(
         f"{machine.name} has opened the database: {len(confirmed)} rows were confirmed, the "
         f"cluster claimed {len(claimed)}, and {len(confirmed & rows)} are there, beside "

@@ -99,7 +99,7 @@ def deploy() -> None:
     laptop.deploy("single", {"web": laptop.answering()})
     command("node activate a")
     with _no_request_lost(A, B) as load:
-        wait_until(lambda: {one["node"] for one in load.answers} == {"a", "b"}, "both answer")
+        wait_until(lambda: {answer["node"] for answer in load.answers} == {"a", "b"}, "both answer")
 
 
 def encrypted() -> None:
@@ -158,7 +158,7 @@ def uninstall() -> None:
             "nft list tables | grep meshswarm",
             "pgrep --list-full --full '[/]opt/meshswarm/'",
         )
-        expect([found for one in left if (found := machine.run(f"{one} || true"))], [])
+        expect([found for task in left if (found := machine.run(f"{task} || true"))], [])
     expect(B.run(f"{DATA}; cat team/file"), "saved")
 
 
@@ -177,7 +177,7 @@ def _reboot(going: Machine, staying: Machine) -> None:
     with _no_request_lost(staying) as load:
 
         def gets_traffic(since: int) -> bool:
-            return going.name in {one["node"] for one in load.answers[since:]}
+            return going.name in {answer["node"] for answer in load.answers[since:]}
 
         wait_until(partial(gets_traffic, 0), f"{going.name} gets traffic")
         going.run("systemd-run --on-active=1 --timer-property=AccuracySec=1 reboot")
@@ -185,7 +185,9 @@ def _reboot(going: Machine, staying: Machine) -> None:
         going.power_on()
         going.await_boot()
         wait_until(partial(gets_traffic, len(load.answers)), f"{going.name} gets traffic again")
-    running = [one.name for one in MACHINES if one.run("docker ps -q -f name=single_web")]
+    running = [
+        machine.name for machine in MACHINES if machine.run("docker ps -q -f name=single_web")
+    ]
     expect(running, [staying.name])
 
 
@@ -193,7 +195,7 @@ def _reboot(going: Machine, staying: Machine) -> None:
 def _no_request_lost(*entries: Machine) -> Iterator[traffic.Load]:
     """Have `web` call its own service through the published port of these machines."""
     requests = [
-        partial(answerer.ask, one.address, PORT, "call web 80", ANSWER_S) for one in entries
+        partial(answerer.ask, machine.address, PORT, "call web 80", ANSWER_S) for machine in entries
     ]
     with traffic.load(requests, REQUESTS_PER_S) as load:
         yield load

@@ -194,9 +194,9 @@ def _surge(view: View, service: Service) -> int:
     stuck move could block the very revision that helps.
     """
     policies = service.spec.update, service.spec.rollback
-    first = [one for one in policies if one.order is UpdateOrder.START_FIRST]
-    turns = max((one.parallelism or 1_000_000 for one in first), default=0)
-    moves = max(one.parallelism or 1_000_000 for one in policies)
+    first = [policy for policy in policies if policy.order is UpdateOrder.START_FIRST]
+    turns = max((policy.parallelism or 1_000_000 for policy in first), default=0)
+    moves = max(policy.parallelism or 1_000_000 for policy in policies)
     # A move may be committed after its reason is gone.
     is_moving = _is_moving(view, service.id) or _lets_nothing_be_missing(view, service.id)
     return turns + (moves if is_moving else 0)
@@ -283,8 +283,8 @@ def _waits_for_a_user(view: View, service: Service) -> bool:
 
     New tasks wait for such a dependency, and a rollout waits until its progress deadline.
     """
-    for one in service.spec.depends_on:
-        other = view.service_named(one.service)
+    for dependency in service.spec.depends_on:
+        other = view.service_named(dependency.service)
         if other is None:
             return True
         run, rollout = view.runs.get(other.id), view.rollouts.get(other.id)

@@ -77,7 +77,7 @@ def _check_service(before: View, after: View, service: Service) -> None:
     preempted = [task for task in taken if task.ending is Reason.PREEMPTED]
     moved = [task for task in taken if task.revision == _newest(slots[task.slot]).revision]
     policies = service.spec.update, service.spec.rollback
-    if all(one.order is UpdateOrder.START_FIRST for one in policies):
+    if all(policy.order is UpdateOrder.START_FIRST for policy in policies):
         early = [
             task.name
             for task in taken
@@ -88,10 +88,10 @@ def _check_service(before: View, after: View, service: Service) -> None:
     budget = service.spec.max_unavailable
     if budget is None or not (moved or preempted):
         return
-    first = [one for one in policies if one.order is UpdateOrder.STOP_FIRST]
+    first = [policy for policy in policies if policy.order is UpdateOrder.STOP_FIRST]
     rollout = before.rollouts.get(service.id)
     is_rolled_out = rollout is not None and rollout.phase.is_active
-    turns = max((one.parallelism or 1_000_000 for one in first), default=0)
+    turns = max((policy.parallelism or 1_000_000 for policy in first), default=0)
     missing = service.spec.replicas - len(work)
     if missing > max(budget, turns if is_rolled_out else 0):
         names = [task.name for task in (*moved, *preempted)]
@@ -126,7 +126,7 @@ def _is_younger(task: Task, slot: list[Task]) -> bool:
 
     That happens when a rollout is replaced by another: the younger task has the abandoned revision.
     """
-    return any(one.is_live and one.created_at_ms < task.created_at_ms for one in slot)
+    return any(other.is_live and other.created_at_ms < task.created_at_ms for other in slot)
 
 
 def _is_overdue(view: View, task: Task) -> bool:

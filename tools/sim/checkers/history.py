@@ -111,7 +111,7 @@ class RequestHistory:
         """Update the model with a user's command. Return whether the command should succeed."""
         match command:
             case PutStack(spec=spec):
-                self._drop(spec.name, keep={one.name for one in spec.services})
+                self._drop(spec.name, keep={service.name for service in spec.services})
                 for wanted in spec.services:
                     ours = min(before.nodes, default="")
                     made = ServiceId(digest_id("service", wanted.name, before.index + 1, ours))

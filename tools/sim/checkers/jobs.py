@@ -25,7 +25,7 @@ class JobChecker:
 
     def applied(self, before: View, view: View, changed: frozenset[Key]) -> None:
         """Check an entry when the first manager applies it."""
-        for table, key in sorted(changed, key=lambda one: (one[0].value, one[1])):
+        for table, key in sorted(changed, key=lambda key: (key[0].value, key[1])):
             run = view.runs.get(ServiceId(key)) if table is Table.RUNS else None
             if run is None or run.service_id in before.runs or run.scheduled_ms is None:
                 continue

@@ -154,9 +154,9 @@ class _Search:
 
     def __init__(self, key: str, operations: Sequence[Operation], model: Model) -> None:
         self._key, self._model = key, model
-        in_order = sorted(operations, key=lambda one: one.invoked)
-        self._known = [one for one in in_order if one.returned is not None]
-        self._unknown = [one for one in in_order if one.returned is None]
+        in_order = sorted(operations, key=lambda operation: operation.invoked)
+        self._known = [operation for operation in in_order if operation.returned is not None]
+        self._unknown = [operation for operation in in_order if operation.returned is None]
         self._tried: defaultdict[tuple[int, int, State], list[int]] = defaultdict(list)
         """For each place without its guesses: the sets of guesses with which it was tried."""
         self._way: list[_Node] = []
@@ -244,7 +244,7 @@ class _Search:
                 assert operation.returned is not None
                 open_ones.append(number)
                 deadline = min(deadline, operation.returned)
-        return [one for one in open_ones if self._known[one].invoked <= deadline], deadline
+        return [other for other in open_ones if self._known[other].invoked <= deadline], deadline
 
     def _after(self, place: _Place, number: int, guessed: int, state: State) -> _Place:
         ahead, first = place.ahead | 1 << (number - place.first), place.first

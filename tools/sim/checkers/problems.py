@@ -26,7 +26,7 @@ def judged_problems(view: View, now_ms: int) -> list[Problem]:
 
 def rows_in(view: View, now_ms: int) -> list[Row]:
     """Return the judged problems of a view."""
-    return [problem_row(one) for one in judged_problems(view, now_ms)]
+    return [problem_row(problem) for problem in judged_problems(view, now_ms)]
 
 
 def key_of(row: Row) -> str:
@@ -61,7 +61,7 @@ def malformed(rows: Sequence[Row]) -> Iterator[str]:
 
 def _chain(row: Row, rows: Sequence[Row]) -> list[Row]:
     """Return the problem and its causes, up to one whose cause is missing or known already."""
-    chain, others = [row], {key_of(one): one for one in reversed(rows)}
+    chain, others = [row], {key_of(other): other for other in reversed(rows)}
     while (cause := others.pop(chain[-1]["cause"], None)) is not None and cause not in chain:
         chain.append(cause)
     return chain

@@ -88,12 +88,12 @@ def _writes_and_reads(operations: Iterable[Operation], key: str) -> Iterator[Ope
         elif operation.key == key and (operation.kind == "read" or operation.result is not False):
             yield operation
     if makes:
-        answers = [one.returned for one in makes if one.returned is not None]
+        answers = [operation.returned for operation in makes if operation.returned is not None]
         yield evolve(
             makes[0],
             kind="write",
             value="",
-            invoked=min(one.invoked for one in makes),
+            invoked=min(operation.invoked for operation in makes),
             returned=min(answers, default=None),
         )
 

@@ -59,9 +59,9 @@ def check_register(operations: Iterable[Operation], initial: Hashable) -> str | 
         if cluster.first_read < cluster.written_at:
             return f"{cluster.value!r} was read before it was written"
     zones = sorted(
-        (one.first_answer, one.last_call, repr(one.value))
-        for one in clusters
-        if one.first_answer < one.last_call
+        (cluster.first_answer, cluster.last_call, repr(cluster.value))
+        for cluster in clusters
+        if cluster.first_answer < cluster.last_call
     )
     for (_, end, earlier), (begin, _, later) in pairwise(zones):
         if begin < end:

@@ -212,7 +212,7 @@ class TaskChecker:
         view = self.newest()
         running = {held.task_id: node for node, held in self._running(nodes)}
         found: list[str] = []
-        for task in sorted(view.tasks.values(), key=lambda one: one.id):
+        for task in sorted(view.tasks.values(), key=lambda task: task.id):
             is_reached = task.is_live and not waits_for_node(view, task, nodes)
             if is_reached and running.get(task.id) != task.node_id:
                 found.append(f"{task.name} ({task.status.state.label}) does not really run")
@@ -220,11 +220,11 @@ class TaskChecker:
                 found.append(f"{task.name} runs, and is not meant to")
             if not task.is_live and not task.status.state.is_terminal:
                 found.append(f"{task.name} still stops")
-        held = [(node, one) for node in nodes for one in self.hosts[node].runtime.board.all()]
+        held = [(node, held) for node in nodes for held in self.hosts[node].runtime.board.all()]
         strays = [
-            f"{node} holds {one.task_id} ({one.state.name}), which has no row"
-            for node, one in held
-            if one.task_id not in view.tasks
+            f"{node} holds {other.task_id} ({other.state.name}), which has no row"
+            for node, other in held
+            if other.task_id not in view.tasks
         ]
         return found + strays
 

@@ -81,7 +81,11 @@ def _draw(
     rng, shape = context.rng, context.world.shape
     wanted = wanted_managers(rows)
     hosts = [rows[NodeId(name)] for name in shape.manager_ids]
-    spares = [one.id for one in hosts if one.role is MemberRole.WORKER and not _is_leaving(one)]
+    spares = [
+        member.id
+        for member in hosts
+        if member.role is MemberRole.WORKER and not _is_leaving(member)
+    ]
     if spares and wanted and rng.random() < REMOVED_SHARE:
         spare, old = rng.choice(spares), rng.choice(sorted(wanted))
         commands = (

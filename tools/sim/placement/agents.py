@@ -44,12 +44,12 @@ class Agents:
         view, off = self._cluster.view, self._cluster.off_since
         self.due_ms = None
         found: list[Command] = []
-        for node_id in (one for one in self._cluster.hosts if one not in off):
-            tasks = sorted(view.tasks_on(node_id), key=lambda one: one.id)
+        for node_id in (node_id for node_id in self._cluster.hosts if node_id not in off):
+            tasks = sorted(view.tasks_on(node_id), key=lambda task: task.id)
             if reports := tuple(filter(None, map(self._of_task, tasks))):
                 found.append(ReportTasks(node_id=node_id, reports=reports))
         for row in sorted_groups(view):
-            found += (one for one in self._of_volume_group(row) if one.node_id not in off)
+            found += (report for report in self._of_volume_group(row) if report.node_id not in off)
         for transfer in unfinished(view):
             found += self._of_transfer(transfer)
         return found
@@ -113,7 +113,7 @@ class Agents:
     # --- volume groups ----------------------------------------------------------------------------
 
     def _of_volume_group(self, row: VolumeGroup) -> Iterator[GroupReport]:
-        yield from (ReportDropped(id=row.id, node_id=one) for one in row.dropped)
+        yield from (ReportDropped(id=row.id, node_id=node_id) for node_id in row.dropped)
         yield from self._start_checks(row)
         takeover, last = row.takeover, snapshot_name(row.revision, 1, 0)
         report = ReportPrimary(id=row.id, node_id=row.primary, revision=row.revision)
@@ -121,14 +121,16 @@ class Agents:
             yield evolve(report, takeover=takeover.number, snapshot=last)
         elif not row.is_ready and not row.is_ended and not self._is_used(row, *row.changes):
             yield report
-        for one in row.standbys:
-            yield from self._of_standby(row, one, last)
+        for standby in row.standbys:
+            yield from self._of_standby(row, standby, last)
         if row.policy.streams and row.is_ready and not takeover and self._is_used(row, *row.names):
             yield from self._of_stream(row)
 
     def _start_checks(self, row: VolumeGroup) -> Iterator[ReportStartCheck]:
         view = self._cluster.view
-        for node_id in (one for one in self._cluster.hosts if is_candidate(view, row, one)):
+        for node_id in (
+            node_id for node_id in self._cluster.hosts if is_candidate(view, row, node_id)
+        ):
             causes = ((x.name, self._obstacle(node_id, x.task)) for x in members_of(view, row))
             obstacle = next((f"{name}: {cause}" for name, cause in causes if cause), "")
             if obstacle != row.start_obstacles.get(node_id, ""):
@@ -138,35 +140,44 @@ class Agents:
         users = tasks_using(self._cluster.view, row.primary, names)
         return any(task.status.state is TaskState.RUNNING for task in users)
 
-    def _of_standby(self, row: VolumeGroup, one: Standby, last: str) -> Iterator[ReportStandby]:
+    def _of_standby(self, row: VolumeGroup, standby: Standby, last: str) -> Iterator[ReportStandby]:
         takeover, off = row.takeover, self._cluster.off_since
         report = ReportStandby(
-            id=row.id, node_id=one.node_id, revision=row.revision, state=one.state
+            id=row.id, node_id=standby.node_id, revision=row.revision, state=standby.state
         )
-        is_copying = one.state is CopyState.COPYING
+        is_copying = standby.state is CopyState.COPYING
         if takeover and row.is_lost:
             silent_ms = self._cluster.now_ms - takeover.last_seen_ms
             is_free = self._has_taken((row.id, takeover.number), binding_of(row) - silent_ms)
-            if is_free and one.offer is None and not is_copying:
+            if is_free and standby.offer is None and not is_copying:
                 report = evolve(report, age_ms=silent_ms, silent_ms=silent_ms)
                 yield evolve(report, takeover=takeover.number, snapshot=last)
         elif row.primary in off or not row.is_ready:
             return
-        elif takeover and takeover.target == one.node_id and takeover.snapshot and not one.offer:
+        elif (
+            takeover
+            and takeover.target == standby.node_id
+            and takeover.snapshot
+            and not standby.offer
+        ):
             yield evolve(report, takeover=takeover.number, snapshot=takeover.snapshot)
         elif row.policy.streams and not (is_copying and self._is_used(row, *row.names)):
             return
-        elif one.state is not CopyState.WHOLE:
-            work = (row.id, one.node_id, one.since_ms)
+        elif standby.state is not CopyState.WHOLE:
+            work = (row.id, standby.node_id, standby.since_ms)
             if self._has_taken(work, self._copy_ms):
                 yield evolve(report, state=CopyState.WHOLE)
 
     def _of_stream(self, row: VolumeGroup) -> Iterator[ReportSync]:
         """Name the synchronous standby: the one that the leader wants, or else any that follows."""
         stream, off = row.stream, self._cluster.off_since
-        complete = (one.node_id for one in row.standbys if one.state is not CopyState.COPYING)
-        able = [one for one in complete if one not in off]
-        sync = next((one for one in (stream.candidate, stream.sync, *able) if one in able), None)
+        complete = (
+            standby.node_id for standby in row.standbys if standby.state is not CopyState.COPYING
+        )
+        able = [node_id for node_id in complete if node_id not in off]
+        sync = next(
+            (node_id for node_id in (stream.candidate, stream.sync, *able) if node_id in able), None
+        )
         if sync != stream.sync:
             yield ReportSync(id=row.id, node_id=row.primary, round=stream.round, sync=sync)
 

@@ -51,22 +51,22 @@ def needs_on(view: View, node_id: NodeId) -> list[Need]:
             found.append(need_of_task(view, task))
         elif task.is_live:
             waiting.append(need_of_task(view, task))
-    taken = {str(one) for one in found}
+    taken = {str(need) for need in found}
     return sorted([*found, *{str(x): x for x in waiting if str(x) not in taken}.values()])
 
 
 def excess(host: Host, needs: Collection[Need]) -> str:
     """Return what these needs take too much of; "" if the host has enough."""
-    ports = [port for one in needs for port in one.ports]
-    if (gib := sum(one.gib for one in needs)) > host.gib:
+    ports = [port for need in needs for port in need.ports]
+    if (gib := sum(need.gib for need in needs)) > host.gib:
         return f"{gib} of {host.gib} GiB"
     return "one port twice" if len(ports) > len(set(ports)) else ""
 
 
 def fits(host: Host, new: Collection[Need], present: Collection[Need]) -> bool:
     """Return whether the new slots can run on the host beside the present ones."""
-    own = {str(one) for one in new}
-    everybody = [*new, *(one for one in present if str(one) not in own)]
+    own = {str(need) for need in new}
+    everybody = [*new, *(need for need in present if str(need) not in own)]
     clashes = (x.service in y.shuns or y.service in x.shuns for x in new for y in everybody)
     return not excess(host, everybody) and not any(clashes)
 
@@ -75,7 +75,7 @@ def leaders_of(apps: Apps, name: str) -> set[str]:
     """Return the services without which this one cannot run on a node, directly or indirectly."""
     app = apps.get(name)
     direct = {app.sidecar_of, app.affinity} - {""} if app else set()
-    return direct.union(*(leaders_of(apps, one) for one in direct))
+    return direct.union(*(leaders_of(apps, other) for other in direct))
 
 
 def unit_of(apps: Apps, name: str) -> set[str]:
@@ -90,6 +90,6 @@ def unit_of(apps: Apps, name: str) -> set[str]:
 
 def may_outrank(apps: Apps, other: str, name: str) -> bool:
     """Return whether `other` could take the place of `name`, under any rule of inheritance."""
-    highest = max((apps[one].priority for one in unit_of(apps, other)), default=None)
+    highest = max((apps[member].priority for member in unit_of(apps, other)), default=None)
     needed = ({name} | leaders_of(apps, name)) & apps.keys()
     return highest is not None and other != name and any(apps[x].priority < highest for x in needed)

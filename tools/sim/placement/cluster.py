@@ -84,7 +84,10 @@ class Cluster:
 
     def passes(self) -> Iterator[None]:
         """Run the control loop until it has nothing to do now. Yield after each of its entries."""
-        silent_ms = {one: self.now_ms - self.off_since.get(one, self.now_ms) for one in self.hosts}
+        silent_ms = {
+            node_id: self.now_ms - self.off_since.get(node_id, self.now_ms)
+            for node_id in self.hosts
+        }
         liveness = Liveness(silent_ms=silent_ms, observing_ms=BEGIN_MS)
         for _ in range(MAX_PASSES):
             decision = decide(
@@ -94,7 +97,7 @@ class Cluster:
             if decision.refused:
                 raise Violation(f"the store refuses a decision: {decision.refused[0]}")
             if len(decision.commands) >= MAX_COMMANDS:
-                last = ", ".join(type(one).__name__ for one in decision.commands[-4:])
+                last = ", ".join(type(command).__name__ for command in decision.commands[-4:])
                 raise Violation(f"a pass about {decision.cause} goes in circles: {last}, ...")
             if not decision.commands:
                 return
@@ -104,9 +107,9 @@ class Cluster:
 
     def running(self) -> list[Task]:
         """Return the tasks that run on hosts that are on."""
-        tasks = (one for one in self.view.tasks.values() if one.node_id not in self.off_since)
-        found = (one for one in tasks if one.status.state is TaskState.RUNNING)
-        return sorted(found, key=lambda one: (one.service_name, one.slot, one.node_id, one.id))
+        tasks = (task for task in self.view.tasks.values() if task.node_id not in self.off_since)
+        found = (task for task in tasks if task.status.state is TaskState.RUNNING)
+        return sorted(found, key=lambda task: (task.service_name, task.slot, task.node_id, task.id))
 
     def holder_of(self, volume: str) -> NodeId | None:
         """Return the node that has the volume's data; None if no task has used it."""

@@ -49,9 +49,13 @@ def promises(cluster: Cluster) -> Iterator[Promise]:
     for row in sorted_groups(view):
         there = {task.service_name for task in running if task.node_id == row.primary}
         services = tuple(name for name in row.services if name in there)
-        whole = [one.node_id for one in row.standbys if one.state is CopyState.WHOLE]
-        found = (one for name in services for one in findings(view, cluster.now_ms, name))
-        if services and whole and not any(one.is_trouble and not one.is_loss for one in found):
+        whole = [standby.node_id for standby in row.standbys if standby.state is CopyState.WHOLE]
+        found = (finding for name in services for finding in findings(view, cluster.now_ms, name))
+        if (
+            services
+            and whole
+            and not any(finding.is_trouble and not finding.is_loss for finding in found)
+        ):
             standbys = {node_id: needs_on(view, node_id) for node_id in whole}
             yield Promise(primary=row.primary, services=services, standbys=standbys)
 
@@ -80,7 +84,7 @@ def misexplained(cluster: Cluster, *, is_at_rest: bool) -> Iterator[str]:
     waits = (
         (Reason.NO_SUITABLE_NODE, Reason.NODE_DOWN) if is_at_rest else (Reason.NO_SUITABLE_NODE,)
     )
-    for service in sorted(view.services.values(), key=lambda one: one.spec.name):
+    for service in sorted(view.services.values(), key=lambda service: service.spec.name):
         for slot in why(view, service, cluster.now_ms).slots:
             able = [node for node, reasons in slot.refusals.items() if not reasons]
             if able and slot.reason in waits:
@@ -98,9 +102,9 @@ def needlessly_waiting(cluster: Cluster, apps: Apps) -> Iterator[str]:
     volumes = {apps[name].volume for unit in units for name in unit} - {""}
     rows = (row for row in view.volume_sets.values() if volumes & row.volumes)
     kept = {*map(cluster.holder_of, volumes), *(x.node_id for row in rows for x in row.standbys)}
-    nodes = (one for one in view.sorted_nodes() if one.availability is Availability.ACTIVE)
-    free = [one.id for one in nodes if one.state is NodeState.READY and one.id not in kept]
-    for task_id in sorted(one for waiting in view.unplaced.values() for one in waiting):
+    nodes = (node for node in view.sorted_nodes() if node.availability is Availability.ACTIVE)
+    free = [node.id for node in nodes if node.state is NodeState.READY and node.id not in kept]
+    for task_id in sorted(task_id for waiting in view.unplaced.values() for task_id in waiting):
         task = view.tasks[task_id]
         app, spec = apps.get(task.service_name), view.spec_of(task).task
         if app is None or app.volume or unit_of(apps, app.name) != {app.name}:
@@ -108,8 +112,8 @@ def needlessly_waiting(cluster: Cluster, apps: Apps) -> Iterator[str]:
         if app.sidecar_of or app.affinity or spec != app.spec().task:
             continue
         need = need_of(app.name, task.slot, spec)
-        for node_id in (one for one in free if app.only_on in ("", one)):
+        for node_id in (node_id for node_id in free if app.only_on in ("", node_id)):
             present = needs_on(view, node_id)
-            is_new = all(str(one) != str(need) for one in present)
+            is_new = all(str(other) != str(need) for other in present)
             if is_new and fits(cluster.hosts[node_id], [need], present):
                 yield f"{need} fits on {node_id}, but waits: {task.status.message}"

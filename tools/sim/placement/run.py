@@ -84,7 +84,7 @@ class Play:
         cluster, apps = self.cluster, self._user.apps
         is_test = step.verb is Verb.LOSE and self._is_at_rest and step.then_s is None
         promises = list(judges.promises(cluster)) if is_test else []
-        was_well = self._is_at_rest and not any(one.is_trouble for one in self._problems)
+        was_well = self._is_at_rest and not any(problem.is_trouble for problem in self._problems)
         was_well &= not cluster.off_since
         if said := self._user.take(step):
             self._only_lost = min(cluster.off_since, default="") if was_well else ""
@@ -105,7 +105,7 @@ class Play:
             self._object(Rule.PLACES, judges.needlessly_waiting(cluster, apps))
             self._try_the_list()
         self._object(Rule.WHY, judges.misexplained(cluster, is_at_rest=self._is_at_rest))
-        for promise in (one for one in promises if one.primary in cluster.off_since):
+        for promise in (promise for promise in promises if promise.primary in cluster.off_since):
             self.counts["promised takeovers"] += 1
             self._object(Rule.TAKES_OVER, judges.broken(cluster, apps, promise))
 
@@ -126,7 +126,7 @@ class Play:
     @property
     def _is_well(self) -> bool:
         """Whether no error or warning is listed. An earlier loss excuses no present fault."""
-        return not any(one.is_trouble and not one.is_loss for one in self._problems)
+        return not any(problem.is_trouble and not problem.is_loss for problem in self._problems)
 
     def _read_the_list(self) -> None:
         cluster = self.cluster
@@ -134,7 +134,7 @@ class Play:
             judged_problems(cluster.view, cluster.now_ms),
             cluster.view.index,
         )
-        rows = [problem_row(one) for one in self._problems]
+        rows = [problem_row(problem) for problem in self._problems]
         self._object(Rule.FORM, malformed(rows))
         if self._only_lost and verdicts.is_knowable(cluster):
             self._object(Rule.FOLDS, unfolded(rows, self._only_lost))
@@ -240,7 +240,7 @@ def _simpler(story: Story) -> Iterator[Story]:
     """Yield the story without its last node, and without each feature of a node or a service."""
     if len(story.hosts) > 1:
         yield evolve(story, hosts=story.hosts[:-1])
-    if (plain := tuple(Host(name=one.name) for one in story.hosts)) != story.hosts:
+    if (plain := tuple(Host(name=host.name) for host in story.hosts)) != story.hosts:
         yield evolve(story, hosts=plain)
     for name in {step.app.name: None for step in story.steps}:
         for field in fields(App)[1:]:

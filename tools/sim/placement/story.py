@@ -226,7 +226,7 @@ class _Author:
         if self._has_rivals:
             steps.insert(0, self._rival(subject, 0, rng.choice((0, 2, 4))))
         yield from (*steps[:-1], evolve(steps[-1], then_s=None))
-        for step in (one for one in steps if one.rival_of):
+        for step in (step for step in steps if step.rival_of):
             yield Step(verb=Verb.REMOVE, app=step.app, then_s=2)
         for verb, undo in UNDONE_BY.items():
             if verb in verbs and rng.random() < 0.9:
@@ -284,7 +284,9 @@ class _Author:
             app = evolve(app, is_global=main.is_global, replicas=main.replicas)
             return evolve(app, sidecar_of=main.name)
         if kind == "worker":
-            return evolve(app, volume=rng.choice([one.volume for one in others if one.volume]))
+            return evolve(
+                app, volume=rng.choice([other.volume for other in others if other.volume])
+            )
         if others and self._has("anti_affinity"):
             app = evolve(app, anti_affinity=rng.choice(others).name)
         elif others and kind != "global" and self._has("affinity"):

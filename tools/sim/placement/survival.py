@@ -17,20 +17,20 @@ SLACK_MS = 10_000
 
 def misjudged(cluster: Cluster, apps: Apps, copy_s: int, counts: Counter[str]) -> Iterator[str]:
     """Yield where the verdicts of a cluster at rest differ from what the loss of a host does."""
-    if not any(one.stack for one in apps.values()) or len(cluster.off_since) > 1:
+    if not any(app.stack for app in apps.values()) or len(cluster.off_since) > 1:
         return  # a third lost host would be a mass outage
     for verdict in verdicts(cluster.view, Question(), cluster.now_ms):
         counts[f"verdicts: {verdict.outcome.value}"] += 1
-        own = [one for one in apps.values() if one.stack == verdict.stack]
-        names = {one.name for one in own if one.replicas or one.is_global}
-        if all(one.code is not Gap.NOT_RUNNING for one in verdict.exceptions):
-            for host in (one for one in cluster.hosts if one not in cluster.off_since):
+        own = [app for app in apps.values() if app.stack == verdict.stack]
+        names = {app.name for app in own if app.replicas or app.is_global}
+        if all(caveat.code is not Gap.NOT_RUNNING for caveat in verdict.exceptions):
+            for host in (node_id for node_id in cluster.hosts if node_id not in cluster.off_since):
                 found = _after_cut(Trial(cluster, copy_s), host, names, verdict)
                 yield from (f"{verdict.sentence}; but without {host}, {text}" for text in found)
-        primaries = {cluster.holder_of(one.volume) for one in own if one.standby == "joint"} - {
+        primaries = {cluster.holder_of(app.volume) for app in own if app.standby == "joint"} - {
             None
         }
-        is_told = any(one.code is Gap.DIFFERENT_MOMENTS for one in verdict.exceptions)
+        is_told = any(caveat.code is Gap.DIFFERENT_MOMENTS for caveat in verdict.exceptions)
         if verdict.survives and len(primaries) > 1 and not is_told:
             yield f"{verdict.sentence}; but its data comes from different moments"
 
@@ -50,5 +50,7 @@ def _after_cut(trial: Trial, host: NodeId, names: set[str], verdict: Verdict) ->
     elif host in verdict.fatal_nodes and not trial.reaches(lambda: bool(down())):
         yield "all services return"
     switches = (x for row in cluster.view.volume_sets.values() for x in row.history)
-    if verdict.loss_s == 0 and any(one.at_ms > cut_ms and one.lost_ms != 0 for one in switches):
+    if verdict.loss_s == 0 and any(
+        switch.at_ms > cut_ms and switch.lost_ms != 0 for switch in switches
+    ):
         yield "writes are lost"

@@ -72,7 +72,7 @@ class User:
     def _node_of(self, step: Step) -> NodeId:
         cluster, nodes = self._cluster, list(self._cluster.hosts)
         app = step.rival_of or step.app
-        own = (one.node_id for one in cluster.running() if one.service_name == app.name)
+        own = (task.node_id for task in cluster.running() if task.service_name == app.name)
         home = cluster.holder_of(app.volume) or next(own, None) or nodes[0]
         return nodes[(nodes.index(home) + step.node) % len(nodes)]
 
@@ -84,8 +84,8 @@ class User:
         return evolve(step.app, only_on=host.name, gib=host.gib - max(0, step.rival_of.gib - 1))
 
     def _deploy(self, app: App) -> None:
-        values = ((one, getattr(app, one.name)) for one in fields(App)[1:])
-        asked = (f"{one.name}={value}" for one, value in values if value != one.default)
+        values = ((field, getattr(app, field.name)) for field in fields(App)[1:])
+        asked = (f"{field.name}={value}" for field, value in values if value != field.default)
         self._said = " ".join(("deploy", app.name, *asked))
         self.commit(PutService(spec=app.spec()))
         self.apps[app.name] = app
@@ -121,20 +121,20 @@ class User:
     def _on_node(self, verb: Verb, node_id: NodeId) -> None:
         cluster, off = self._cluster, self._cluster.off_since
         nodes = cluster.view.sorted_nodes()
-        drained = [one.id for one in nodes if one.availability is Availability.DRAIN]
+        drained = [node.id for node in nodes if node.availability is Availability.DRAIN]
         if verb is Verb.DRAIN:
             self._said = f"drain {node_id}"
             self.commit(UpdateNode(node_id=node_id, availability=Availability.DRAIN))
         elif verb is Verb.ACTIVATE and drained:
             self._said = f"activate {' and '.join(drained)}"
-            for one in drained:
-                self.commit(UpdateNode(node_id=one, availability=Availability.ACTIVE))
+            for other in drained:
+                self.commit(UpdateNode(node_id=other, availability=Availability.ACTIVE))
         elif verb is Verb.LOSE and node_id not in off and len(off) < MAX_LOST:
             self._said, off[node_id] = f"cut the power of {node_id}", cluster.now_ms
         elif verb is Verb.RETURN and off:
             self._said = f"switch {' and '.join(off)} on"
-            for one in list(off):
-                self.boot(one)
+            for other in list(off):
+                self.boot(other)
 
     def boot(self, node_id: NodeId) -> None:
         """Switch a host on. Its former tasks are gone."""

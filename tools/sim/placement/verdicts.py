@@ -19,21 +19,23 @@ _LOSSY = ("standby", "backup", "volume_backup", "empty")
 
 def is_knowable(cluster: Cluster) -> bool:
     """Return whether each lost host has been silent for long enough to be missed."""
-    return all(cluster.now_ms - one > POLICY.suspect_ms for one in cluster.off_since.values())
+    return all(
+        cluster.now_ms - since_ms > POLICY.suspect_ms for since_ms in cluster.off_since.values()
+    )
 
 
 def unserved(cluster: Cluster, apps: Apps) -> list[str]:
     """Return the services that should run, and have no running task."""
     running = {task.service_name for task in cluster.running()}
-    wanted = (one.name for one in apps.values() if one.replicas or one.is_global)
+    wanted = (app.name for app in apps.values() if app.replicas or app.is_global)
     return [name for name in wanted if name not in running]
 
 
 def unprotected(cluster: Cluster, apps: Apps, copy_s: int) -> Iterator[str]:
     """Cut the power of each primary in a trial, and yield the services that do not return."""
-    protected = [one for one in apps.values() if one.standby and one.replicas]
-    for primary in sorted({x for one in protected if (x := cluster.holder_of(one.volume))}):
-        names = {one.name for one in protected if cluster.holder_of(one.volume) == primary}
+    protected = [app for app in apps.values() if app.standby and app.replicas]
+    for primary in sorted({x for app in protected if (x := cluster.holder_of(app.volume))}):
+        names = {app.name for app in protected if cluster.holder_of(app.volume) == primary}
         trial = Trial(cluster, copy_s)
         trial.cluster.off_since[primary] = cluster.now_ms
         if trial.reaches(partial(_run, trial.cluster, names)):
@@ -52,14 +54,16 @@ def false_alarms(cluster: Cluster, apps: Apps, problems: Sequence[Problem]) -> I
     """Yield the errors of a cluster at rest in which all hosts are on and all tasks run."""
     live = {task.id for task in cluster.view.tasks.values() if task.is_live}
     is_whole = live <= {task.id for task in cluster.running()} and not unserved(cluster, apps)
-    for one in problems if is_whole and not cluster.off_since else ():
-        if one.severity is ERROR and one.code is not Code.ROLLOUT_FAILED:  # it waits for a person
-            yield f"everything runs, but {one.key} is an error: {one.sentence}"
+    for problem in problems if is_whole and not cluster.off_since else ():
+        if (
+            problem.severity is ERROR and problem.code is not Code.ROLLOUT_FAILED
+        ):  # it waits for a person
+            yield f"everything runs, but {problem.key} is an error: {problem.sentence}"
 
 
 def bad_remedies(cluster: Cluster, problems: Sequence[Problem], copy_s: int) -> Iterator[str]:
     """Follow each first remedy in a trial, and yield those that fail or do needless harm."""
-    for problem in (one for one in problems if one.is_trouble and one.remedies):
+    for problem in (problem for problem in problems if problem.is_trouble and problem.remedies):
         first, trial = problem.remedies[0], Trial(cluster, copy_s)
         said = f"the first remedy of {problem.key}, {str(first).strip()!r},"
         harms = [_LOSSY.index(x.kind) if x.kind in _LOSSY else -1 for x in problem.remedies]
@@ -101,6 +105,6 @@ def _is_over(trial: Trial, problem: Problem) -> bool:
 def _has_lost_writes(cluster: Cluster, since_ms: int) -> bool:
     """Return whether a takeover has lost writes since then. One from a host that is still off does
     not count: a remedy may unblock it, but the loss of the host has caused it."""
-    switches = (one for row in cluster.view.volume_sets.values() for one in row.history)
-    new = (one for one in switches if one.at_ms >= since_ms and one.lost_ms != 0)
-    return any(one.source not in cluster.off_since for one in new)
+    switches = (switch for row in cluster.view.volume_sets.values() for switch in row.history)
+    new = (switch for switch in switches if switch.at_ms >= since_ms and switch.lost_ms != 0)
+    return any(switch.source not in cluster.off_since for switch in new)

@@ -48,7 +48,7 @@ class StreamLedger(Ledger):
         for row in sorted_groups(self.view):
             if (sync := row.stream.sync) is not None:
                 copies = self._hosts[sync].storage.snapshots.get(row.id, {}).values()
-                if not any(self.has_all(one[VOLUME]) for one in copies):
+                if not any(self.has_all(copy[VOLUME]) for copy in copies):
                     raise Violation(f"the synchronous copy on {sync} lacks confirmed commits")
 
     def _switched(self, old: VolumeGroup, new: VolumeGroup, switch: Switch) -> None:

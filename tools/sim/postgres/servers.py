@@ -168,7 +168,7 @@ class SimPrimary:
         if (server := self._own.server()) is None:
             return None
         ranks = {name: rank for rank, name in enumerate(server.names, 1)}
-        links = {name: evolve(one, rank=ranks.get(name, 0)) for name, one in server.links.items()}
+        links = {name: evolve(link, rank=ranks.get(name, 0)) for name, link in server.links.items()}
         return Sight(position=len(server.live.data[VOLUME]), links=links)
 
     async def is_bypassed(self) -> bool:

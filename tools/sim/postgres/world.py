@@ -110,7 +110,7 @@ class StreamFaults(StandbyFaults):
 
     def _victim(self) -> StandbyHost:
         rows = sorted_groups(self._world.ledger.view)
-        copies = [one.node_id for row in rows for one in row.standbys]
+        copies = [standby.node_id for row in rows for standby in row.standbys]
         if copies and self._rng.random() < 0.4:
             return self._world.standby_hosts[self._rng.choice(copies)]
         return super()._victim()

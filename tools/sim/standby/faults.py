@@ -86,7 +86,7 @@ class StandbyFaults:
         rng = self._rng
         kinds: list[tuple[Fault, int]] = [(self.elect, 1), (self.stop, self.STOP_MS)]
         kinds += [
-            (one, self.BLIP_MS) for one in (self.isolate, self.one_way, self.kill, self.freeze)
+            (fault, self.BLIP_MS) for fault in (self.isolate, self.one_way, self.kill, self.freeze)
         ]
         kinds += [(self.lose_majority, 30_000)] * 3
         while True:
@@ -176,7 +176,7 @@ class StandbyFaults:
 
     async def elect(self, host: StandbyHost, lasts_ms: int) -> None:
         """Kill the leader's process for a moment."""
-        for leader in [one for one in self._world.managers() if one.leads]:
+        for leader in [manager for manager in self._world.managers() if manager.leads]:
             await self.kill(self._world.standby_hosts[leader.id], self._rng.randrange(self.BLIP_MS))
 
     async def set_clock(self, host: StandbyHost, lasts_ms: int) -> None:
@@ -218,7 +218,7 @@ class StandbyFaults:
     # --- the network ------------------------------------------------------------------------------
 
     def _others(self, host: StandbyHost) -> list[NodeId]:
-        return [one for one in self._world.hosts if one != host.id]
+        return [node_id for node_id in self._world.hosts if node_id != host.id]
 
     def _some_others(self, host: StandbyHost) -> list[NodeId]:
         others = self._others(host)
@@ -247,7 +247,9 @@ class StandbyFaults:
     async def one_way(self, host: StandbyHost, lasts_ms: int) -> None:
         """Lose what the host sends to some others, or what they send to it."""
         is_mute, others = self._rng.random() < 0.5, self._some_others(host)
-        await self._cut({(host.id, one) if is_mute else (one, host.id) for one in others}, lasts_ms)
+        await self._cut(
+            {(host.id, node_id) if is_mute else (node_id, host.id) for node_id in others}, lasts_ms
+        )
 
     async def block_mesh(self, host: StandbyHost, lasts_ms: int) -> None:
         """Cut the host off from the mesh, while its promises pass."""
@@ -256,7 +258,7 @@ class StandbyFaults:
     async def lose_majority(self, host: StandbyHost, lasts_ms: int) -> None:
         """Cut all managers off from each other, or kill the only one if it has no pool."""
         world = self._world
-        first, *others = managers = [NodeId(one) for one in world.shape.manager_ids]
+        first, *others = managers = [NodeId(manager_id) for manager_id in world.shape.manager_ids]
         if others:
             await self._cut(_both_ways(managers, managers), lasts_ms, only_mesh=True)
         elif world.standby_hosts[first].storage.facts.obstacle:

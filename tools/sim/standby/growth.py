@@ -52,7 +52,9 @@ class GrowthFaults(StandbyFaults):
     def _copied_primary(self) -> StandbyHost | None:
         hosts = self._world.standby_hosts
         for row in sorted_groups(self._world.ledger.view):
-            if any(hosts[one.node_id].storage.snapshots.get(row.id) for one in row.standbys):
+            if any(
+                hosts[standby.node_id].storage.snapshots.get(row.id) for standby in row.standbys
+            ):
                 return hosts[row.primary]
         return None
 

@@ -134,10 +134,10 @@ class SimFence:
         await self._loop.sleep(HOLD_MS)
         if host.clock.now_ms < host.fence_fails_until_ms:
             raise OSError("the watchdog does not work")
-        for task_id, one in host.leases.items():
-            if one.until_ms > host.boot_ms() + one.lease_ms:
-                host.leases[task_id] = evolve(one, until_ms=host.boot_ms() + one.lease_ms)
-        host.leases |= {one.task_id: one for one in tasks if not host.is_cut(one.task_id)}
+        for task_id, leased in host.leases.items():
+            if leased.until_ms > host.boot_ms() + leased.lease_ms:
+                host.leases[task_id] = evolve(leased, until_ms=host.boot_ms() + leased.lease_ms)
+        host.leases |= {task.task_id: task for task in tasks if not host.is_cut(task.task_id)}
         for task_id in released:
             host.leases.pop(task_id, None)
         return {}

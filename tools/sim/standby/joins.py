@@ -66,12 +66,12 @@ class JoiningUser(StandbyUser):
         self._had_snapshots |= len(rows) > 1
         if rows:
             return DropSnapshot(id=rows[0].id, name=rows[0].kept[0].name)
-        is_apart = any(one not in wishes_in(view).groups for one in wishes_in(view).units)
+        is_apart = any(wanted not in wishes_in(view).groups for wanted in wishes_in(view).units)
         is_due = is_apart and self._had_snapshots
         return RestartService(service_id=view.service_ids["db"]) if is_due else None
 
     def _groups(self, view: View) -> set[str]:
-        names = (name for one in self._joined for name in volumes_in(self.specs[one], 1))
+        names = (name for group in self._joined for name in volumes_in(self.specs[group], 1))
         return {row.id for row in map(groups_by_volume(view).get, names) if row}
 
     def unsettled(self, view: View) -> Iterator[str]:

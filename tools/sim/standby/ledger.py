@@ -71,7 +71,9 @@ class Ledger(ControlChecker):
         found = self.check_answering()
         for row in sorted_groups(self.view) if self._unsynced else ():
             if self._hosts[row.primary].is_up and not row.is_lost:
-                self._unsynced = {x: one for x, one in self._unsynced.items() if x not in row.names}
+                self._unsynced = {
+                    x: entry for x, entry in self._unsynced.items() if x not in row.names
+                }
         for name, host in found.items():
             writes = (*self.confirmed.get(name, ()), now_ms)
             host.storage.place_of(name)[name] = self.confirmed[name] = writes
@@ -88,7 +90,7 @@ class Ledger(ControlChecker):
                     self._unsynced[name] = (*gone, *self._unsynced.get(name, ()))
                 self.confirmed |= live.data
         for asked in self._asked.values():  # the primary may not have taken the snapshot yet
-            asked |= {name: one[: len(self.confirmed[name])] for name, one in asked.items()}
+            asked |= {name: entry[: len(self.confirmed[name])] for name, entry in asked.items()}
 
     # --- the log ----------------------------------------------------------------------------------
 
@@ -110,8 +112,8 @@ class Ledger(ControlChecker):
 
     def _check_record(self, row: VolumeGroup) -> None:
         """Check the losses that users are told after their former primaries have returned."""
-        for one in (one for one in row.history if one.is_measured):
-            span_ms, told_ms = self._spans.get((row.id, one.epoch), 0), lost_ms_of(one)
+        for switch in (switch for switch in row.history if switch.is_measured):
+            span_ms, told_ms = self._spans.get((row.id, switch.epoch), 0), lost_ms_of(switch)
             if span_ms and told_ms is not None:
                 self._trace.counts["loss checked after a return"] += 1
                 if told_ms < span_ms:
@@ -121,7 +123,9 @@ class Ledger(ControlChecker):
         kind = f"{switch.kind.value}, from a sick host" if switch.cause else switch.kind.value
         self._trace.log(f"takeover ({kind})", f"{new.title}: {switch}")
         source = self._hosts[old.primary]
-        if any(old.volumes.intersection(source.volumes_of(one)) for one in source.answering()):
+        if any(
+            old.volumes.intersection(source.volumes_of(task_id)) for task_id in source.answering()
+        ):
             raise Violation(f"two copies of {new.title} can answer: {source.id} is not fenced")
         base = self._snapshot(new.primary, new, new.base)
         for name in new.names:
@@ -152,11 +156,11 @@ class Ledger(ControlChecker):
 
     def _check_loss(self, old: VolumeGroup, switch: Switch, name: str, lost: History) -> None:
         assert old.takeover is not None, "a switch ends a takeover"
-        for one in old.standbys:
-            if one.offer is not None and can_start_groups(self.view, one.node_id):
-                offered = self._snapshot(one.node_id, old, one.offer.snapshot)[name]
+        for standby in old.standbys:
+            if standby.offer is not None and can_start_groups(self.view, standby.node_id):
+                offered = self._snapshot(standby.node_id, old, standby.offer.snapshot)[name]
                 if lost and lost[0] in offered:
-                    raise Violation(f"an older copy of {name} wins over that on {one.node_id}")
+                    raise Violation(f"an older copy of {name} wins over that on {standby.node_id}")
         stated_ms, lost = switch.lost_ms, (*lost, *self._unsynced.pop(name, ()))
         if lost:
             key = old.id, old.epoch
@@ -185,7 +189,7 @@ class Ledger(ControlChecker):
         for row in sorted_groups(self.view):
             if row.takeover or row.moves_to or row.dropped or row.obstacle or not row.is_ready:
                 yield f"not done: {_in_words(row)}"
-            whole = [one for one in row.standbys if one.state is CopyState.WHOLE]
+            whole = [standby for standby in row.standbys if standby.state is CopyState.WHOLE]
             pools = sum(not host.storage.facts.obstacle for host in self._hosts.values())
             if not len(whole) == len(row.standbys) == min(row.policy.copies, pools - 1):
                 yield f"other standbys than wanted: {_in_words(row)}"
@@ -201,7 +205,7 @@ class Ledger(ControlChecker):
             if have:
                 yield f"{host.id} has a copy of {group_id}"
             return
-        kept = {one.name for one in row.kept}
+        kept = {snapshot.name for snapshot in row.kept}
         if missing := sorted(kept - have.keys()):
             yield f"{host.id} lacks {missing[0]}"
         if len(have.keys() - kept) > SPARE_SNAPSHOTS + len(row.standbys):
@@ -218,8 +222,8 @@ def _begins(whole: History, beginning: History) -> bool:
 
 def _in_words(row: VolumeGroup) -> str:
     copies = (
-        f"{one.node_id} {one.state.value} {one.obstacle} {one.offer or ''}".strip()
-        for one in row.standbys
+        f"{standby.node_id} {standby.state.value} {standby.obstacle} {standby.offer or ''}".strip()
+        for standby in row.standbys
     )
     takeover = row.takeover
     notes = (

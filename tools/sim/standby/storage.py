@@ -125,15 +125,15 @@ class SimPool:
         """End the live data."""
         await self._work()
         storage = self._storage
-        self._refuse_used([name for name, one in storage.shown.items() if one == group_id])
-        storage.shown = {name: one for name, one in storage.shown.items() if one != group_id}
+        self._refuse_used([name for name, shown in storage.shown.items() if shown == group_id])
+        storage.shown = {name: shown for name, shown in storage.shown.items() if shown != group_id}
         if (live := storage.live.pop(group_id, None)) is not None and keeps:
             storage.retained_data.append(live)
 
     async def retained(self, group_id: str, epoch: int) -> RetainedData | None:
         """Return the data of this epoch that is retained, without the time of its last write."""
         is_kept = any(
-            (one.group_id, one.epoch) == (group_id, epoch) for one in self._storage.retained_data
+            (old.group_id, old.epoch) == (group_id, epoch) for old in self._storage.retained_data
         )
         return (
             RetainedData(id="", group_id=group_id, epoch=epoch, volumes=(), at_ms=0)

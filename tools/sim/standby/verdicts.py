@@ -36,8 +36,8 @@ class Verdicts:
 
     def errors(self) -> Iterator[str]:
         """Yield the present errors."""
-        errors = (one for one in self.rows() if one["severity"] == "error")
-        return (f"an error remains: {one['sentence']}" for one in errors)
+        errors = (row for row in self.rows() if row["severity"] == "error")
+        return (f"an error remains: {error['sentence']}" for error in errors)
 
     def watch(self, duration_ms: int) -> None:
         """Let this time pass. Raise `Violation` if the list is malformed or hides a fault."""
@@ -53,10 +53,10 @@ class Verdicts:
             raise Violation(text)
         codes = _present(rows)
         is_calm = codes <= {"standby_weak"}  # a weak setup excuses no outage
-        can_answer = (one for one in self._world.managers() if not one.loop.is_paused)
-        leaders = [one.id for one in can_answer if one.leads and is_calm]
+        can_answer = (manager for manager in self._world.managers() if not manager.loop.is_paused)
+        leaders = [process.id for process in can_answer if process.leads and is_calm]
         hidden = [(x, fault) for x in leaders for fault in self._faults(is_promised=not codes)]
-        self._hidden_since = {one: before.get(one, now_ms) for one in hidden}
+        self._hidden_since = {pair: before.get(pair, now_ms) for pair in hidden}
         self._world.trace.counts["all is well checked"] += bool(leaders)
         for (_, fault), since_ms in self._hidden_since.items():
             if now_ms - since_ms > UNKNOWN_MS:
@@ -66,7 +66,7 @@ class Verdicts:
         """Yield the volumes that clients do not reach, or that would not survive their host."""
         world = self._world
         answering = world.ledger.check_answering()
-        for spec in (one.spec for one in world.ledger.view.sorted_services()):
+        for spec in (service.spec for service in world.ledger.view.sorted_services()):
             for name in sorted(volumes_in(spec, 1)):
                 if name not in answering:
                     yield f"{name} does not answer"
@@ -75,17 +75,19 @@ class Verdicts:
 
     def _unprotected(self, name: str, primary: StandbyHost, policy: StandbyPolicy) -> Iterator[str]:
         world = self._world
-        others = [one for one in world.standby_hosts.values() if one is not primary and one.is_up]
-        if 2 * sum(one.role is NodeRole.MANAGER for one in others) <= world.shape.managers:
+        others = [
+            host for host in world.standby_hosts.values() if host is not primary and host.is_up
+        ]
+        if 2 * sum(host.role is NodeRole.MANAGER for host in others) <= world.shape.managers:
             yield f"no majority would be left without {primary.id}, the primary of {name}"
         confirmed = world.ledger.confirmed.get(name, ())
         allowed_ms = 0 if policy.streams else 1_000 * policy.max_loss_s
-        sets = (snapshots for one in others for snapshots in one.storage.snapshots.values())
+        sets = (snapshots for host in others for snapshots in host.storage.snapshots.values())
         copies = (data[name] for snapshots in sets for data in snapshots.values() if name in data)
         lacks = (
-            confirmed[len(one) :]
-            for one in copies
-            if one[: len(confirmed)] == confirmed[: len(one)]
+            confirmed[len(copy) :]
+            for copy in copies
+            if copy[: len(confirmed)] == confirmed[: len(copy)]
         )
         if not any(not lack or lack[-1] - lack[0] < allowed_ms for lack in lacks):
             yield f"no other host has {name} within the promised loss"
@@ -104,12 +106,12 @@ class Verdicts:
             if world.clock.now_ms > began_ms + TAKEOVER_MS:
                 raise Violation(f"all was well, but {min(down)} stays down without {lost}")
             self.watch(LOOK_MS)
-            old = {key_of(one) for one in troubles(earlier)}
-            for text in unfolded([one for one in self.rows() if key_of(one) not in old], lost):
+            old = {key_of(trouble) for trouble in troubles(earlier)}
+            for text in unfolded([row for row in self.rows() if key_of(row) not in old], lost):
                 raise Violation(text)
         world.start(lost)
 
 
 def _present(rows: list[Row]) -> set[str]:
     """Return the codes of the errors and warnings. An earlier loss excuses no present fault."""
-    return {one["code"] for one in troubles(rows)} - {"writes_lost"}
+    return {trouble["code"] for trouble in troubles(rows)} - {"writes_lost"}

@@ -62,9 +62,11 @@ class StandbyWorld(World):
 
     def _host(self, name: str) -> Host:
         plain = super()._host(name)
-        given = (one.name for one in fields(Host) if one.init and not one.name.startswith("_"))
+        given = (
+            field.name for field in fields(Host) if field.init and not field.name.startswith("_")
+        )
         host = self.standby_hosts[plain.id] = StandbyHost(
-            **{one: getattr(plain, one) for one in given}
+            **{path: getattr(plain, path) for path in given}
         )
         host.boot_rate += self.rng.choice((-DRIFT, 0, DRIFT))
         return host

@@ -29,7 +29,7 @@ class Dialer:
 
     def change(self, dialing: Dialing) -> None:
         """Open the namespaces of new inlets, and close those of former ones."""
-        self._dialing, wanted = dialing, {one.namespace for one in dialing.inlets}
+        self._dialing, wanted = dialing, {inlet.namespace for inlet in dialing.inlets}
         for namespace in self._descriptors.keys() - wanted:
             os.close(self._descriptors.pop(namespace))
         for namespace in wanted - self._descriptors.keys():
@@ -57,7 +57,7 @@ class Dialer:
             if inlet.target == target and client.version in inlet.versions and descriptor:
                 bound = partial(_bound, str(client), kind, is_foreign=True)
                 return programs.inside(descriptor, bound), (LOOPBACKS[client.version], inlet.port)
-        is_private = client.is_loopback or any(client in one for one in _PRIVATE)
+        is_private = client.is_loopback or any(client in network for network in _PRIVATE)
         if is_private or not self._dialing.substitutes or target[0] in self._dialing.outsiders:
             return socket.socket(sockets.family_of(target[0]), kind | socket.SOCK_NONBLOCK), target
         substitute = substitute_for(client, self._dialing.substitutes)

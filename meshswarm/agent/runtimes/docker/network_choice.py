@@ -102,7 +102,7 @@ def is_current(use: NetworkUse, network: Json, plain: Json | None, *, is_adoptab
 
 def best_of(use: NetworkUse, networks: Iterable[Json]) -> Json | None:
     """Return the network that was made for these settings, or else the newest that fits them."""
-    fitting = [one for one in networks if use.external or not differences_of(use, one)]
+    fitting = [network for network in networks if use.external or not differences_of(use, network)]
     digest = digest_of(use)
 
     def rank(network: Json) -> tuple[bool, str]:
@@ -114,7 +114,7 @@ def best_of(use: NetworkUse, networks: Iterable[Json]) -> Json | None:
 
 def is_used(containers: Iterable[Json]) -> bool:
     """Return whether one of the containers of a network has not ended."""
-    return any(one["State"] not in _ENDED for one in containers)
+    return any(container["State"] not in _ENDED for container in containers)
 
 
 def will_return(
@@ -124,7 +124,9 @@ def will_return(
 
     `places` are the node's slots with the tasks that should run; None while they are not known.
     """
-    slots = (_place_of(one) for one in containers if f"{PREFIX}task" in labels_of(one))
+    slots = (
+        _place_of(container) for container in containers if f"{PREFIX}task" in labels_of(container)
+    )
     return any(places is None or places.get(slot) for slot in slots)
 
 
@@ -133,13 +135,21 @@ def all_leave(
 ) -> bool:
     """Return whether all containers of a network belong to tasks that are about to stop."""
     wanted = None if places is None else {task for tasks in places.values() for task in tasks}
-    tasks = (labels_of(one).get(f"{PREFIX}task") for one in containers if is_used([one]))
+    tasks = (
+        labels_of(container).get(f"{PREFIX}task")
+        for container in containers
+        if is_used([container])
+    )
     return all(task is not None and (wanted is None or task not in wanted) for task in tasks)
 
 
 def staying(containers: Iterable[Json], stack: str | None) -> list[str]:
     """Return the services in a network that do not belong to the stack."""
-    services = {labels_of(one).get(f"{PREFIX}service", "") for one in containers if is_used([one])}
+    services = {
+        labels_of(container).get(f"{PREFIX}service", "")
+        for container in containers
+        if is_used([container])
+    }
     return sorted(name for name in services if name and not name.startswith(f"{stack}_"))
 
 
@@ -180,12 +190,12 @@ def ranges_of(use: NetworkUse) -> Json:
     if use.ipam:
         pools = [
             {
-                "Subnet": one.get("subnet"),
-                "IPRange": one.get("ip_range"),
-                "Gateway": one.get("gateway"),
-                "AuxiliaryAddresses": one.get("aux_addresses"),
+                "Subnet": given.get("subnet"),
+                "IPRange": given.get("ip_range"),
+                "Gateway": given.get("gateway"),
+                "AuxiliaryAddresses": given.get("aux_addresses"),
             }
-            for one in use.ipam.get("config", ())
+            for given in use.ipam.get("config", ())
         ]
         driver = use.ipam.get("driver", "default")
         found["ipam"] = {"Driver": driver, "Config": pools, "Options": use.ipam.get("options", {})}
@@ -212,10 +222,10 @@ def differences_of(use: NetworkUse, found: Json) -> list[str]:
     ]
     if use.ipv6 is not None:
         pairs.append(("enable_ipv6", found.get("EnableIPv6", False), use.ipv6))
-    ranges = sorted(one["subnet"] for one in use.ipam.get("config", ()) if one.get("subnet"))
+    ranges = sorted(given["subnet"] for given in use.ipam.get("config", ()) if given.get("subnet"))
     if ranges:
         present = (found.get("IPAM") or {}).get("Config") or ()
-        pairs.append(("subnet", sorted(one.get("Subnet", "") for one in present), ranges))
+        pairs.append(("subnet", sorted(config.get("Subnet", "") for config in present), ranges))
     return [
         f"{key} is {_said(is_)}, not {_said(ought)}" for key, is_, ought in pairs if is_ != ought
     ]

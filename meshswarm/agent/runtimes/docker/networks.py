@@ -121,7 +121,7 @@ class Networks:
         further = named.spec.networks[1:]
         found = await self._looks.run(self._engine.inspect, container) if further else None
         joined = (found["NetworkSettings"]["Networks"] if found else None) or ()
-        for use in (one for one in further if one.name not in joined):
+        for use in (network_use for network_use in further if network_use.name not in joined):
             endpoint = container_spec.endpoint_of(named, use)
             if not is_named:
                 endpoint["Aliases"] = []
@@ -181,7 +181,10 @@ class Networks:
         listed = await self._looks.run(self._engine.containers_in, network["Name"])
         # The engine keeps listing a container as running if it has ended on a full disk.
         ended = {held.runtime_id for held in self._board.all() if held.exit is not None}
-        return [one | {"State": "exited"} if one["Id"] in ended else one for one in listed]
+        return [
+            container | {"State": "exited"} if container["Id"] in ended else container
+            for container in listed
+        ]
 
     async def _drop(self, network: Json) -> None:
         log.info("docker removes network=%s", network["Name"])
@@ -216,7 +219,7 @@ class Networks:
             return self._external(use, ours, plain), ""
         is_adoptable = network_choice.is_adoptable(use, plain, stack)
         kept: list[Used] = []
-        for network in sorted(ours, key=lambda one: one["Name"] != use.name):
+        for network in sorted(ours, key=lambda container: container["Name"] != use.name):
             # In this order: a promise ends only after its container exists.
             is_promised = self._is_promised(network)
             containers = await self._containers(network)
@@ -229,7 +232,7 @@ class Networks:
             else:
                 await self._drop(network)
                 plain = None if network["Name"] == use.name else plain
-        found = self._best_of(use, [one.network for one in kept])
+        found = self._best_of(use, [used.network for used in kept])
         if found is not None:
             return found["Name"], _about_labels(use, found)
         if plain is not None and is_adoptable:
@@ -238,7 +241,7 @@ class Networks:
 
     def _best_of(self, use: NetworkUse, networks: list[Json]) -> Json | None:
         """Prefer a network that this node made: with earlier releases, its tasks are there."""
-        own = [one for one in networks if not self._is_of_other_node(one)]
+        own = [network for network in networks if not self._is_of_other_node(network)]
         return network_choice.best_of(use, own) or network_choice.best_of(use, networks)
 
     def _external(self, use: NetworkUse, ours: list[Json], plain: Json | None) -> str:
@@ -263,7 +266,7 @@ class Networks:
         containers. If these may leave soon, raise `OutdatedNetwork`, so that the caller waits and
         tries again. If they stay, create the new network beside the old ones.
         """
-        containers = [container for one in outdated for container in one.containers]
+        containers = [container for used in outdated for container in used.containers]
         if outdated:
             others = filter(self._is_of_other_node, containers)
             is_left = network_choice.all_leave(containers, self._board.places())

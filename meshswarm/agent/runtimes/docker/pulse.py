@@ -112,7 +112,7 @@ class Pulse:
         board, symptom = self._board, self._symptom()
         if board.sees_tasks and not (symptom or board.silence or board.condition):
             return
-        running = [one for one in board.all() if one.state is HeldState.RUNNING]
+        running = [held for held in board.all() if held.state is HeldState.RUNNING]
         if not board.sees_tasks and running and running[0].runtime_id != self._sought:
             self._sought = running[0].runtime_id
             board.sees_tasks = os.geteuid() == 0 and any((await self._find(running)).values())
@@ -125,7 +125,7 @@ class Pulse:
             # An engine that only restarts will tell the exit code.
             if board.condition or held.runtime_id in self._signalled:
                 board.put(evolve(held, state=HeldState.EXITED, exit=_GONE))
-        self._signalled &= {one.runtime_id for one in running}
+        self._signalled &= {held.runtime_id for held in running}
 
     def _symptom(self) -> NodeCondition | None:
         if self._asked_at is not None and self._tick - self._asked_at >= UNHEALTHY_TICKS:
@@ -135,7 +135,7 @@ class Pulse:
 
     def _is_harmless(self, running: Sequence[Held]) -> bool:
         """Return whether the engine has left its containers running, and none waits to start."""
-        wanted = {one for tasks in (self._board.places() or {}).values() for one in tasks}
+        wanted = {task_id for tasks in (self._board.places() or {}).values() for task_id in tasks}
         is_whole = bool(running) and not any(
             held.state is not HeldState.RUNNING for held in map(self._board.look, wanted) if held
         )
@@ -143,10 +143,10 @@ class Pulse:
 
     async def _gone(self, running: Sequence[Held]) -> list[Held]:
         found = await self._find(running) if self._board.sees_tasks else None
-        return [one for one in running if found is not None and not found[one.runtime_id]]
+        return [held for held in running if found is not None and not found[held.runtime_id]]
 
     async def _find(self, tasks: Sequence[Held]) -> dict[str, list[Mark]]:
-        return await self._looks.run(Finder().find, {one.runtime_id for one in tasks}, 0)
+        return await self._looks.run(Finder().find, {held.runtime_id for held in tasks}, 0)
 
     async def signal(self, held: Held, name: str) -> None:
         """Send a signal to the container's first process, without the engine."""

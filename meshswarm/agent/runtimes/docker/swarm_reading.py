@@ -63,6 +63,6 @@ def attachments(service: dict[str, Any]) -> Rows:
 def _networks(api: Any, services: Rows) -> Rows:
     """Return the swarm's networks. Its list lacks `host` and `bridge`, which have ids there too."""
     listed: Rows = api.networks(filters={"scope": "swarm"})
-    used = {one["Target"] for service in services for one in attachments(service)}
-    missing = sorted(used - {one["Id"] for one in listed})
+    used = {attachment["Target"] for service in services for attachment in attachments(service)}
+    missing = sorted(used - {container["Id"] for container in listed})
     return listed + [api.inspect_network(key) | {"Id": key} for key in missing]

@@ -151,7 +151,8 @@ def as_requested(beside: Launch, spec: TaskSpec, request: PipeRequest) -> Launch
     return evolve(
         beside,
         argv=argv,
-        environment=beside.environment | dict(one.partition("=")[::2] for one in request.variables),
+        environment=beside.environment
+        | dict(variable.partition("=")[::2] for variable in request.variables),
         working_dir=request.working_dir or beside.working_dir,
         user=user_of(evolve(spec, user=request.user)) if request.user else beside.user,
     )

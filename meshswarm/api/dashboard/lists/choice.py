@@ -55,5 +55,9 @@ def list_page(
     )
     if page is None:
         return None
-    sections = [one.narrowed(search) for one in page.sections if one.rows or one.note or one.text]
+    sections = [
+        section.narrowed(search)
+        for section in page.sections
+        if section.rows or section.note or section.text
+    ]
     return evolve(page, says=about_quorum(scene.quorum) or page.says, sections=sections)

@@ -29,16 +29,18 @@ from meshswarm.store.handlers.services import is_of_job
 def events_page(reading: Reading) -> ListPage:
     """Return the page of the events that the state still describes, the latest first."""
     view, rows = reading.view, []
-    for one in without_repeats(reversed(past(view))):
-        name: Part = one.name
-        if one.service and one.service in view.service_ids:
-            name = Link(one.name, service_link(one.service).address)
-        elif one.kind in ("node", "stack"):
-            name = host_link(one.name) if one.kind == "node" else stack_link(one.name)
-        elif one.kind == "git":
-            name = stack_link(one.stack) if one.stack else Link(one.name, "/ui/git")
-        times = f" ({one.times} times)" if one.times > 1 else ""
-        rows.append(Row((name, ago(one.at_ms), one.kind, one.words + times)))
+    for repeated in without_repeats(reversed(past(view))):
+        name: Part = repeated.name
+        if repeated.service and repeated.service in view.service_ids:
+            name = Link(repeated.name, service_link(repeated.service).address)
+        elif repeated.kind in ("node", "stack"):
+            name = (
+                host_link(repeated.name) if repeated.kind == "node" else stack_link(repeated.name)
+            )
+        elif repeated.kind == "git":
+            name = stack_link(repeated.stack) if repeated.stack else Link(repeated.name, "/ui/git")
+        times = f" ({repeated.times} times)" if repeated.times > 1 else ""
+        rows.append(Row((name, ago(repeated.at_ms), repeated.kind, repeated.words + times)))
     lead = ("The last event was ", *rows[0].parts[1], ".") if rows else ("Nothing has happened.",)
     says = Sentence(Tone.OK, lead, f"The cluster remembers {counted(len(rows), 'event')}.")
     note = "The search narrows this list. `meshswarm cluster log` shows who changed what."
@@ -48,15 +50,19 @@ def events_page(reading: Reading) -> ListPage:
 def secrets_page(reading: Reading) -> ListPage:
     """Return the page with the names of the secrets, and the services and jobs that use them."""
     view = reading.view
-    specs = {one.spec.name: one.spec for one in view.services.values() if not is_of_job(view, one)}
+    specs = {
+        service.spec.name: service.spec
+        for service in view.services.values()
+        if not is_of_job(view, service)
+    }
     specs |= {job.spec.name: job.spec.service for job in view.jobs.values()}
     users: dict[str, list[Part]] = {}
     for name, spec in sorted(specs.items()):
         for secret in {use.source for use in spec.task.files if use.kind is FileKind.SECRET}:
             users.setdefault(secret, []).append(workload_link(view, name))
     rows = [
-        Row((name, joined(users.get(name, ["no service"])), ago(one.updated_at_ms)))
-        for name, one in sorted(view.secrets.items())
+        Row((name, joined(users.get(name, ["no service"])), ago(secret.updated_at_ms)))
+        for name, secret in sorted(view.secrets.items())
     ]
     has = f"The cluster has {counted(len(rows), 'secret')}."
     note = "`meshswarm secret create NAME FILE` stores a secret."
@@ -67,9 +73,16 @@ def secrets_page(reading: Reading) -> ListPage:
 def users_page(reading: Reading) -> ListPage:
     """Return the page of the clients whose keys are valid."""
     rows = [
-        Row((one.name, one.access.role.value, ", ".join(one.access.stacks), ago(one.since_ms)))
-        for one in sorted(reading.view.members.values(), key=lambda one: one.name)
-        if one.role is MemberRole.CLIENT and not one.is_removed
+        Row(
+            (
+                member.name,
+                member.access.role.value,
+                ", ".join(member.access.stacks),
+                ago(member.since_ms),
+            )
+        )
+        for member in sorted(reading.view.members.values(), key=lambda member: member.name)
+        if member.role is MemberRole.CLIENT and not member.is_removed
     ]
     says = Sentence(Tone.OK, (f"{counted(len(rows), 'user has', 'users have')} a key.",))
     note = (

@@ -25,19 +25,21 @@ def git_sections(reading: Reading, names: Sequence[str]) -> Iterator[Section]:
     """Yield the sources, the last commits and the drift of these stacks."""
     view = reading.view
     stacks = [view.git_stacks[name] for name in names]
-    sources = [view.git_sources[name] for name in sorted({one.source for one in stacks})]
+    sources = [view.git_sources[name] for name in sorted({stack.source for stack in stacks})]
     yield Section(
         "Git sources",
         ("Source", "Repository", "Newest commit", "State"),
-        worst_first([_source_row(reading, one) for one in sources]),
+        worst_first([_source_row(reading, source) for source in sources]),
         "" if sources else "`meshswarm git add URL` deploys each new commit of a repository.",
     )
     heads = ("Stack", "Source", "State", "When", "Outcome")
-    yield Section("Last commits", heads, worst_first([commit_row(reading, one) for one in stacks]))
+    yield Section(
+        "Last commits", heads, worst_first([commit_row(reading, stack) for stack in stacks])
+    )
     drift = [
-        Row((stack_link(stack.name), ago(one.at_ms), words.drift_line(part, one)))
+        Row((stack_link(stack.name), ago(drift.at_ms), words.drift_line(part, drift)))
         for stack in stacks
-        for part, one in sorted(stack.drift.items())
+        for part, drift in sorted(stack.drift.items())
     ]
     yield Section("Changes by hand", ("Stack", "When", "Change"), drift)
 
@@ -45,7 +47,7 @@ def git_sections(reading: Reading, names: Sequence[str]) -> Iterator[Section]:
 def _source_row(reading: Reading, source: GitSource) -> Row:
     stacks = [folder.stack for folder in source.spec.folders]
     # A sync needs any one of these stacks. The other verbs need all, so they name a lacking one.
-    stacks.sort(key=lambda one: one not in reading.access.stacks)
+    stacks.sort(key=lambda stack: stack not in reading.access.stacks)
 
     def button(verb: str) -> Button:
         stack = stacks[0 if verb == "sync" else -1]
@@ -68,7 +70,7 @@ def _quoted(reason: str) -> tuple[Part, ...]:
 def commit_row(reading: Reading, stack: GitStack) -> Row:
     """Return the row with the outcome of the stack's last commit."""
     tone = Tone.MOVE if stack.outcome.is_open else Tone.OK
-    if any(one.is_trouble for one in words.stack_remarks(reading.view, stack, 0)):
+    if any(remark.is_trouble for remark in words.stack_remarks(reading.view, stack, 0)):
         tone = Tone.WARN
     held = words.hold_line(stack.held_by) if stack.held_by else ""
     source = reading.view.git_sources[stack.source]

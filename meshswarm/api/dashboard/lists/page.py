@@ -51,10 +51,12 @@ class Row:
     @property
     def parts(self) -> tuple[tuple[Part, ...], ...]:
         """The parts of each cell."""
-        return tuple(one if isinstance(one, tuple) else (one,) if one else () for one in self.cells)
+        return tuple(
+            cell if isinstance(cell, tuple) else (cell,) if cell else () for cell in self.cells
+        )
 
     def __str__(self) -> str:
-        texts = ((str(one) for one in cell if not isinstance(one, Age)) for cell in self.parts)
+        texts = ((str(part) for part in cell if not isinstance(part, Age)) for cell in self.parts)
         return " ".join(map("".join, texts))
 
 
@@ -83,7 +85,7 @@ class Section:
     def narrowed(self, search: str) -> Section:
         """Return the section with the first `MAX_ROWS` rows that contain all words of a search."""
         words = search.casefold().split()
-        rows = [row for row in self.rows if all(one in str(row).casefold() for one in words)]
+        rows = [row for row in self.rows if all(word in str(row).casefold() for word in words)]
         return evolve(self, rows=rows[:MAX_ROWS], total=len(self.rows))
 
 

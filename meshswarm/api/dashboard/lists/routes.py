@@ -34,19 +34,21 @@ _TONES = {"expired": Tone.DOWN, "failed": Tone.DOWN, "ordering": Tone.MOVE, "unu
 def address_links(addresses: Sequence[Address]) -> Cell:
     """Return a link for each route and port. Of several nodes that answer alike, name the first."""
     first: dict[object, Address] = {}
-    for one in addresses:
-        first.setdefault((one.protocol, _HOST.sub("", one.address)) if one.node else one, one)
-    return joined([_link(one) for one in first.values()])
+    for address in addresses:
+        first.setdefault(
+            (address.protocol, _HOST.sub("", address.address)) if address.node else address, address
+        )
+    return joined([_link(address) for address in first.values()])
 
 
-def _link(one: Address) -> Part:
+def _link(address: Address) -> Part:
     """Return a link to a route or TCP port. The cluster cannot know whether a port speaks HTTP."""
-    if one.protocol == "tcp":
-        scheme = "https" if one.address.endswith((":443", ":8443")) else "http"
-        return Link(one.address, f"{scheme}://{one.address}")
-    if one.protocol in ("http", "https"):
-        return one.address if "*" in one.address else Link(one.address, one.address)
-    return f"{one.address}/{one.protocol}"
+    if address.protocol == "tcp":
+        scheme = "https" if address.address.endswith((":443", ":8443")) else "http"
+        return Link(address.address, f"{scheme}://{address.address}")
+    if address.protocol in ("http", "https"):
+        return address.address if "*" in address.address else Link(address.address, address.address)
+    return f"{address.address}/{address.protocol}"
 
 
 def routes_page(reading: Reading) -> ListPage:
@@ -55,19 +57,19 @@ def routes_page(reading: Reading) -> ListPage:
     entry, is_enabled = view.http_entries.get(ENTRY), ENTRY in view.service_ids
     settings = entry.settings if entry else EntrySettings()
     parts = sorted(route(sources_of(view.services.values())), key=lambda part: part.source.name)
-    apps = [one for one in view.sorted_services() if one.spec.name != ENTRY]
+    apps = [service for service in view.sorted_services() if service.spec.name != ENTRY]
     addresses = [
         Row((service_link(name), address_links(own)))
         for name, own in service_addresses(view, apps).items()
     ]
     routes = [
-        Row((service_link(part.source.name), one.rule.text, ", ".join(one.schemes)))
+        Row((service_link(part.source.name), router.rule.text, ", ".join(router.schemes)))
         for part in parts
-        for one in part.routers
+        for router in part.routers
     ]
     problems = [
-        Row((service_link(one["service"]), one["message"]), Tone.WARN)
-        for one in route_problems(view, parts, {})
+        Row((service_link(problem["service"]), problem["message"]), Tone.WARN)
+        for problem in route_problems(view, parts, {})
     ]
     wanted = wanted_names(parts if is_enabled else (), settings)
     certificates = worst_first([*_certificates(reading, settings, wanted)])

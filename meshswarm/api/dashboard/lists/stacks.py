@@ -111,19 +111,19 @@ def stack_page(reading: Reading) -> ListPage | None:
     states, jobs = _states(reading, name), jobs_of(view, name)
     own = {state.name for state in states} | {job.spec.name for job in jobs}
     kept, said = revisions_of(view, name), _verdict(reading, name, states)
-    serving = sum(one.serving > 0 for one in states)
+    serving = sum(state.serving > 0 for state in states)
     serve = "serves" if serving == 1 else "serve"
     says = [evolve(said, rest=f"{serving:,} of {counted(len(states), 'service')} {serve}.")]
     buttons = []
     if kept and kept[-1].outcome in _FAILED:
         why = plain_line(kept[-1].reason)
         says.append(Sentence(Tone.OK, (Stress(f"Revision {kept[-1].number} failed:"), f" {why}")))
-        if good := [one for one in kept if one.outcome is RevisionOutcome.SUCCEEDED]:
+        if good := [revision for revision in kept if revision.outcome is RevisionOutcome.SUCCEEDED]:
             buttons.append(evolve(_rollback(view, good[-1]), is_advised=True))
     says += [about_verdict(verdict)] if (verdict := reading.verdicts.get(name)) else []
     if name in view.stacks:
         buttons.append(Button(verb="stack-rm", label="Remove", fields={"stack": name}, stack=name))
-    data = volume_section(view, [one for one in data_in(view) if own.intersection(one.services)])
+    data = volume_section(view, [data for data in data_in(view) if own.intersection(data.services)])
     job_rows = [_job(reading, job) for job in jobs]
     sections = [
         Section(
@@ -157,7 +157,9 @@ def _states(reading: Reading, stack: str) -> list[ServiceState]:
     """Return the stack's services without the runs of jobs, the worst first."""
     view = reading.view
     own = (
-        reading.survey.states[one.id] for one in view.services_of(stack) if not is_of_job(view, one)
+        reading.survey.states[service.id]
+        for service in view.services_of(stack)
+        if not is_of_job(view, service)
     )
     return sorted(own, key=lambda state: list(ServiceCondition).index(state.condition))
 
@@ -166,7 +168,7 @@ def _verdict(reading: Reading, stack: str, states: Sequence[ServiceState]) -> Se
     """Return the stack's worst problem; without one, a failed release or a change under way."""
     if worst := next((x for x in reading.problems if x.app == stack and x.is_trouble), None):
         return about_problem(reading.view, worst, is_answer=True)
-    if any(one.outcome in _FAILED for one in revisions_of(reading.view, stack)[-1:]):
+    if any(revision.outcome in _FAILED for revision in revisions_of(reading.view, stack)[-1:]):
         return Sentence(Tone.WARN, (f"The last release of {stack} ", Stress("failed"), "."))
     if states and states[0].condition is ServiceCondition.CHANGING:
         return Sentence(Tone.MOVE, (service_link(states[0].name), *predicate(states[0])))
@@ -194,13 +196,16 @@ def revision_sections(reading: Reading) -> Iterator[Section]:
         yield Section("Revisions", note=why)
         return
     latest, number = kept[0], reading.revision or kept[0].number
-    chosen = next((one for one in kept if one.number == number), None)
-    rows = [_row(view, one, is_latest=one is latest, is_chosen=one is chosen) for one in kept]
+    chosen = next((revision for revision in kept if revision.number == number), None)
+    rows = [
+        _row(view, revision, is_latest=revision is latest, is_chosen=revision is chosen)
+        for revision in kept
+    ]
     yield Section("Revisions", ("Revision", "Outcome", "Made", "By", "Commit"), rows)
     if chosen is None:
         yield Section(f"Revision {number}", note="The cluster does not have this revision.")
         return
-    if before := next((one for one in kept if one.number < number), None):
+    if before := next((revision for revision in kept if revision.number < number), None):
         yield _differences(reading, before, chosen)
     if chosen is not latest:
         yield _differences(reading, latest, chosen)
@@ -260,10 +265,11 @@ def _rollback(view: View, revision: StackRevision) -> Button:
 
 def _differences(reading: Reading, old: StackRevision, new: StackRevision) -> Section:
     rows = []
-    for one in differences(old, new):
-        changes = [(f"{c.field} {c.verb}", c.old or "", c.new or "") for c in one.changes]
+    for difference in differences(old, new):
+        changes = [(f"{c.field} {c.verb}", c.old or "", c.new or "") for c in difference.changes]
         rows += [
-            Row((one.name, *cells)) for cells in changes or [(f"{one.kind} {one.verb}", "", "")]
+            Row((difference.name, *cells))
+            for cells in changes or [(f"{difference.kind} {difference.verb}", "", "")]
         ]
     note = "" if rows else "These revisions do not differ."
     if not reading.access.role.includes(AccessRole.DEPLOY):

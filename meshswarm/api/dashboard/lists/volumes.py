@@ -37,16 +37,18 @@ def volumes_page(reading: Reading) -> ListPage:
     view, groups = reading.view, sorted_groups(reading.view)
     note = "`meshswarm backup ls` also asks the nodes for backup files, and for retained data."
     switches = sorted(
-        ((one, row) for row in groups for one in row.history), key=lambda x: -x[0].at_ms
+        ((switch, row) for row in groups for switch in row.history), key=lambda x: -x[0].at_ms
     )
-    takeovers = [_takeover(view, row, one) for one, row in switches]
-    drills = [_drill(view, one) for _, one in sorted(view.restores.items()) if one.is_drill]
-    made = [_backup(one) for one in backups.newest_first(view)]
+    takeovers = [_takeover(view, row, switch) for switch, row in switches]
+    drills = [
+        _drill(view, restore) for _, restore in sorted(view.restores.items()) if restore.is_drill
+    ]
+    made = [_backup(backup) for backup in backups.newest_first(view)]
     snapshots = [
-        Row((row.title, ago(one.at_ms), one.label))
+        Row((row.title, ago(snapshot.at_ms), snapshot.label))
         for row in groups
-        for one in reversed(row.kept)
-        if one.is_taken
+        for snapshot in reversed(row.kept)
+        if snapshot.is_taken
     ]
     sections = [
         evolve(volume_section(view, backups.data_in(view)), note=note),
@@ -87,18 +89,18 @@ def volume_section(view: View, data: Sequence[backups.Data]) -> Section:
     """Return the table of these volumes."""
     made, rows = backups.newest_first(view), []
     filed = {spec.volume for job in view.jobs.values() if (spec := job.spec.service.backup)}
-    for one in data:
-        tone, copies = _copies(view, one)
-        if not one.services:
+    for other in data:
+        tone, copies = _copies(view, other)
+        if not other.services:
             tone = Tone.OFF
-        elif one.node_id and is_lost(view, one.node_id):
+        elif other.node_id and is_lost(view, other.node_id):
             tone = Tone.DOWN
-        node = _node(view, one.node_id) if one.node_id else "shared"
-        users = joined([workload_link(view, name) for name in one.services]) or "no service"
-        last = _last_backup(made, one)
-        if last == "none" and tone is Tone.OK and one.name not in filed:
+        node = _node(view, other.node_id) if other.node_id else "shared"
+        users = joined([workload_link(view, name) for name in other.services]) or "no service"
+        last = _last_backup(made, other)
+        if last == "none" and tone is Tone.OK and other.name not in filed:
             tone, last = Tone.WARN, Stress("none")
-        rows.append(Row((one.name, node, users, copies, last), tone))
+        rows.append(Row((other.name, node, users, copies, last), tone))
     heads = ("Volume", "Node", "Used by", "Standby", "Last backup")
     return Section("Volumes", heads, worst_first(rows))
 
@@ -118,11 +120,12 @@ def _copies(view: View, data: backups.Data) -> tuple[Tone, str]:
     if row is None:
         return Tone.OK, "none"
     said, whole = [], 0
-    for one in row.standbys:
-        state = "down" if is_lost(view, one.node_id) else row.state_in_words(one)
-        whole += state != "down" and one.state is CopyState.WHOLE
+    for standby in row.standbys:
+        state = "down" if is_lost(view, standby.node_id) else row.state_in_words(standby)
+        whole += state != "down" and standby.state is CopyState.WHOLE
         said.append(
-            f"{name_of(view, one.node_id)} ({': '.join(filter(None, (state, one.obstacle)))})"
+            f"{name_of(view, standby.node_id)} "
+            f"({': '.join(filter(None, (state, standby.obstacle)))})"
         )
     if (missing := row.policy.copies - len(said)) > 0:
         said.append(f"{counted(missing, 'copy has', 'copies have')} no node")
@@ -138,14 +141,14 @@ def _last_backup(made: Sequence[Backup], data: backups.Data) -> Cell:
 
 
 def _backup(backup: Backup) -> Row:
-    saved = [one for one in backup.parts if one.snapshot]
+    saved = [part for part in backup.parts if part.snapshot]
     tone = Tone.OK
-    said: Cell = f"Complete, with {in_words(one.title for one in saved)}."
+    said: Cell = f"Complete, with {in_words(part.title for part in saved)}."
     if not backup.ended_at_ms:
         tone, said = Tone.MOVE, "Under way."
     elif not backup.is_whole:
         tone, said = Tone.WARN, (Stress("Failed:"), f" {backup.summary}")
-    amount, at_ms = size(sum(one.size_bytes for one in saved)), backup.started_at_ms
+    amount, at_ms = size(sum(part.size_bytes for part in saved)), backup.started_at_ms
     return Row((backup.id, ago(at_ms), said, amount), tone, is_past=True)
 
 

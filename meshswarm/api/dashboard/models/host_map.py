@@ -60,13 +60,13 @@ def host_map(scene: Scene, search: str = "") -> HostMap:
         return text in host.node.name.lower() or text in tile.task.service_name.lower()
 
     def urgency(host: Host) -> tuple[bool, int, bool]:
-        is_found = text in host.node.name.lower() or any(finds(host, one) for one in host.tiles)
-        return not is_found, worst_first(host), all(one.tone is Tone.OK for one in host.tiles)
+        is_found = text in host.node.name.lower() or any(finds(host, tile) for tile in host.tiles)
+        return not is_found, worst_first(host), all(tile.tone is Tone.OK for tile in host.tiles)
 
     def column(host: Host) -> Column:
         tiles = [(tile, finds(host, tile)) for tile in host.tiles]
         if len(tiles) > most:
-            tiles = sorted(tiles, key=lambda one: (not one[1], one[0].tone is Tone.OK))[:most]
+            tiles = sorted(tiles, key=lambda tile: (not tile[1], tile[0].tone is Tone.OK))[:most]
         failing = sum(tile.tone is Tone.WARN for tile in host.tiles)
         return Column(host=host, tiles=tiles, failing=failing)
 

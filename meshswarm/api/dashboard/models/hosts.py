@@ -140,10 +140,10 @@ def about_quorum(quorum: Quorum) -> list[Sentence]:
 
 def about_hosts(hosts: Sequence[Host], quorum: Quorum) -> list[Sentence]:
     """Return the problems of these hosts without their effects, unless there is no leader."""
-    causes = sorted((one.cause for host in hosts for one in host.troubles), key=rank_of)
+    causes = sorted((fold.cause for host in hosts for fold in host.troubles), key=rank_of)
     view = build_view(View(), nodes=[host.node for host in hosts if host.troubles])
     rest = f"{sum(not host.is_down for host in hosts):,} of {counted(len(hosts), 'node')} are up."
-    return about_quorum(quorum) or about_folds(view, [Fold(one) for one in causes], rest)
+    return about_quorum(quorum) or about_folds(view, [Fold(problem) for problem in causes], rest)
 
 
 def fate_of_tasks(down: Sequence[Host]) -> str:

@@ -71,5 +71,5 @@ def _facts(job: Job) -> Iterator[Fact]:
         yield Fact("Overlap", [schedule.concurrency.value])
     yield Fact("Networks", [use.name for use in task.networks])
     yield Fact("Volumes", [mount.target for mount in task.mounts], is_code=True)
-    yield Fact("Placement", [str(one) for one in task.constraints], is_code=True)
+    yield Fact("Placement", [str(constraint) for constraint in task.constraints], is_code=True)
     yield Fact("Needs", [dependency.service for dependency in service.depends_on])

@@ -157,14 +157,16 @@ class Overview:
 
     def tells(self, state: ServiceState) -> bool:
         """Return whether the head of the page has the problem of this row."""
-        told = (one.problem.key for one in self.says if one.problem)
+        told = (sentence.problem.key for sentence in self.says if sentence.problem)
         return state.problem is not None and state.problem.key in told
 
     @property
     def alerts(self) -> Section:
         """The problems in `says` that raise an alert, as a table."""
-        firing = (one for one in self.says if one.problem and one.problem.alert)
-        return Section("Alerts", ("Message",), [Row((one.lead,), one.tone) for one in firing])
+        firing = (sentence for sentence in self.says if sentence.problem and sentence.problem.alert)
+        return Section(
+            "Alerts", ("Message",), [Row((sentence.lead,), sentence.tone) for sentence in firing]
+        )
 
 
 def overview(scene: Scene, chosen: Filter) -> Overview:
@@ -192,7 +194,9 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
         is_empty=not survey.listed and not survey.view.jobs,
         chosen=chosen,
         counts=[
-            (one, counts[one]) for one in ServiceCondition if counts[one] or one == chosen.show
+            (condition, counts[condition])
+            for condition in ServiceCondition
+            if counts[condition] or condition == chosen.show
         ],
         rows=rows,
         more=more,
@@ -211,16 +215,20 @@ def overview(scene: Scene, chosen: Filter) -> Overview:
 def _about_data(scene: Scene) -> list[Sentence]:
     view = scene.survey.view
     verdict, *reasons = about_data(view, scene.survey.at_ms, scene.problems, scene.verdicts)
-    advice = [one for one in reasons if one.problem and not one.problem.is_trouble]
-    risks = [one for one in advice if one.tone is Tone.WARN]
-    risks = [one for one in reasons if one.problem and one.problem.is_loss] or risks
+    advice = [
+        sentence for sentence in reasons if sentence.problem and not sentence.problem.is_trouble
+    ]
+    risks = [sentence for sentence in advice if sentence.tone is Tone.WARN]
+    risks = [
+        sentence for sentence in reasons if sentence.problem and sentence.problem.is_loss
+    ] or risks
     return [verdict, *risks[:1], *about_last_backup(view)]
 
 
 def _apps(scene: Scene, states: Sequence[ServiceState]) -> Section:
     """Return the table of the services that have an address: the failing first, then the busy."""
     own = {state.name: state for state in states if state.name != ENTRY}
-    addresses = service_addresses(scene.survey.view, (one.service for one in own.values()))
+    addresses = service_addresses(scene.survey.view, (state.service for state in own.values()))
     ranked, failing = [], {x.subject for x in scene.problems if x.code is Code.REQUESTS_FAILING}
     for name, places in addresses.items():
         requests = scene.usage.requests.get(own[name].service.id)
@@ -246,7 +254,7 @@ def flag(scene: Scene) -> tuple[Tone, str]:
         return (Tone.DOWN, "no majority") if scene.quorum.is_lost else (Tone.WARN, "no leader")
     if down := scene.survey.counts[ServiceCondition.DOWN]:
         return Tone.DOWN, f"{down:,} down"
-    if any(tone_of(one.cause) is not Tone.MOVE for one in scene.troubles):
+    if any(tone_of(fold.cause) is not Tone.MOVE for fold in scene.troubles):
         return Tone.WARN, counted(len(scene.troubles), "problem")
     return (Tone.MOVE, "not ready") if scene.troubles else (Tone.OK, "")
 
@@ -256,8 +264,10 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
     survey = scene.survey
     if not scene.troubles:
         return [*_without_trouble(survey, hosts), *about_takeovers(survey.view, survey.at_ms)]
-    services = [one for one in survey.listed if not one.service.spec.mode.is_job]
-    running = sum(one.serving > 0 or one.condition is ServiceCondition.QUIET for one in services)
+    services = [state for state in survey.listed if not state.service.spec.mode.is_job]
+    running = sum(
+        state.serving > 0 or state.condition is ServiceCondition.QUIET for state in services
+    )
     rest = f"{running:,} of {len(services):,} services {'runs' if running == 1 else 'run'}."
     if running == len(services):
         rest = "Every service runs."
@@ -300,8 +310,8 @@ def _use(usage: Usage) -> list[Curve]:
     if not (usage.cluster and cpus and memory):
         return []
     last = usage.cluster[-1]
-    cores = [(one.at_ms, one.cores) for one in usage.cluster]
-    used = [(one.at_ms, one.memory_bytes) for one in usage.cluster]
+    cores = [(sample.at_ms, sample.cores) for sample in usage.cluster]
+    used = [(sample.at_ms, sample.memory_bytes) for sample in usage.cluster]
     return [
         curve("Processor", percent(min(1, last.cores / cpus)), cores, cpus),
         curve("Memory", percent(min(1, last.memory_bytes / memory)), used, memory),

@@ -65,7 +65,7 @@ def about_problem(view: View, problem: Problem, *, is_answer: bool = False) -> S
     said, clauses = problem.sentence if problem.is_brief else problem.headline, problem.details
     if is_answer and problem.reason:
         said, clauses = problem.headline, (problem.reason, *problem.more)
-    details = [_sentence(view, problem, one) for one in clauses]
+    details = [_sentence(view, problem, clause) for clause in clauses]
     # Services and jobs have buttons and logs on their pages.
     if (way := problem.advised) and problem.code.check not in ("services", "jobs", "data"):
         step = as_sentence(way.text) if way.step else ""
@@ -84,14 +84,14 @@ def about_folds(view: View, folds: Sequence[Fold], rest: str = "") -> list[Sente
     lines = [*_lines(view, folds)]
     if not lines:
         return []
-    at = next((at for at, one in enumerate(lines) if one.tone is Tone.DOWN), 0)
+    at = next((at for at, sentence in enumerate(lines) if sentence.tone is Tone.DOWN), 0)
     first = lines[at]
     has_own = first.problem and (first.problem.details or not first.is_effect)
     if has_own and (first.tone is Tone.DOWN or not folds[0].hits):
         lines[at] = evolve(first, is_open=sum(map(len, first.details)) <= MAX_OPEN_CHARS)
     if first.problem and first.problem.code in WAITING:
         ways = about_ways(first.problem.remedies)
-        lines[at + 1 : at + 1] = (evolve(one, is_effect=first.is_effect) for one in ways)
+        lines[at + 1 : at + 1] = (evolve(sentence, is_effect=first.is_effect) for sentence in ways)
     lines[0] = evolve(lines[0], tone=first.tone, rest=rest)
     return lines
 

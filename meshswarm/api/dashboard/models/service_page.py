@@ -130,7 +130,9 @@ def service_page(scene: Scene, name: str) -> ServicePage | None:
     if service is None:
         return None
     state, replicas = scene.survey.states[service.id], replicas_of(view, service, now_ms)
-    shown = sorted(replicas, key=lambda one: (one.tone is Tone.OK, one.tone is not Tone.WARN))
+    shown = sorted(
+        replicas, key=lambda replica: (replica.tone is Tone.OK, replica.tone is not Tone.WARN)
+    )
     limits, count = service.spec.task.limits, state.desired
     series = scene.usage.services.get(service.id, ())
     curves = curves_of(series, count * limits.nano_cpus / 1e9, count * limits.memory_bytes)
@@ -171,8 +173,19 @@ def curves_of(series: Series, cores: float, memory_bytes: int) -> list[Curve]:
         limit = f" of {size(memory_bytes)}" if memory_bytes else ""
         memory = size(series[-1].memory_bytes) + limit
     return [
-        curve("Processor", cpu, [(one.at_ms, one.cores) for one in series], cores, LEAST_CORES),
-        curve("Memory", memory, [(one.at_ms, one.memory_bytes) for one in series], memory_bytes),
+        curve(
+            "Processor",
+            cpu,
+            [(sample.at_ms, sample.cores) for sample in series],
+            cores,
+            LEAST_CORES,
+        ),
+        curve(
+            "Memory",
+            memory,
+            [(sample.at_ms, sample.memory_bytes) for sample in series],
+            memory_bytes,
+        ),
     ]
 
 
@@ -182,7 +195,9 @@ def troubles_of(scene: Scene, state: ServiceState) -> list[Problem]:
         x for x in concerning(scene.survey.view, state.service, scene.problems) if x.is_trouble
     )
     lead = state.problem and state.problem.key
-    return sorted(found, key=lambda one: (one.key != lead, state.name not in one.services))
+    return sorted(
+        found, key=lambda problem: (problem.key != lead, state.name not in problem.services)
+    )
 
 
 def _says(scene: Scene, state: ServiceState, replicas: Sequence[Replica]) -> Iterator[Sentence]:
@@ -191,10 +206,10 @@ def _says(scene: Scene, state: ServiceState, replicas: Sequence[Replica]) -> Ite
     run, rollout = view.runs.get(service.id), view.rollouts.get(service.id)
     troubles = troubles_of(scene, state)
     if troubles and state.name in troubles[0].services:
-        yield from about_folds(view, [Fold(one) for one in troubles], rest)
+        yield from about_folds(view, [Fold(problem) for problem in troubles], rest)
     else:
         yield Sentence(state.condition.tone, (state.name, *_predicate(view, state, replicas)), rest)
-        yield from (about_problem(view, one) for one in troubles)
+        yield from (about_problem(view, problem) for problem in troubles)
     if writers := _about_writers(service.spec):
         yield Sentence(Tone.WARN, (), writers)
     if run is not None and run.job_id is not None and (job := view.jobs.get(run.job_id)):
@@ -238,7 +253,7 @@ def _predicate(view: View, state: ServiceState, replicas: Sequence[Replica]) -> 
 
 
 def _serving(state: ServiceState, replicas: Sequence[Replica]) -> str:
-    serving = sum(one.serves and one.slot.live is not None for one in replicas)
+    serving = sum(replica.serves and replica.slot.live is not None for replica in replicas)
     if not serving or state.service.spec.mode.is_job:
         return ""
     if serving < state.desired:
@@ -265,7 +280,7 @@ def _buttons(view: View, state: ServiceState) -> list[Button]:
     distinct: dict[tuple[str, str], Button] = {}
     for button in found:
         distinct.setdefault((button.verb, button.number), button)
-    return [_with_git_note(view, service, one) for one in distinct.values()]
+    return [_with_git_note(view, service, button) for button in distinct.values()]
 
 
 def _with_git_note(view: View, service: Service, button: Button) -> Button:
@@ -273,7 +288,7 @@ def _with_git_note(view: View, service: Service, button: Button) -> Button:
     if button.verb not in ("service-scale", "service-rm") or not button.asks:
         return button
     notes = notes_by_hand(view, [RemoveService(service_id=service.id)])
-    said = (f"The {one.replace('`', '')}." for one in notes)
+    said = (f"The {note.replace('`', '')}." for note in notes)
     return evolve(button, question=" ".join((button.asks, *said)))
 
 
@@ -335,8 +350,8 @@ def _policy(policy: UpdatePolicy) -> str:
 
 def _row(scene: Scene, service: Service, replica: Replica, *, is_explained: bool) -> ReplicaRow:
     view, task, slot = scene.survey.view, replica.task, replica.slot
-    tasks = (one for one in (*slot.stopping, *slot.surplus, task) if one)
-    revisions = [revision_in_words(view, service, one.revision) for one in tasks]
+    tasks = (other for other in (*slot.stopping, *slot.surplus, task) if other)
+    revisions = [revision_in_words(view, service, task.revision) for task in tasks]
     use = scene.usage.tasks.get(task.id) if task else None
     if replica.tone is not Tone.OK:
         detail = explanation(view, service, replica, scene.survey.at_ms) if is_explained else ""
@@ -347,7 +362,7 @@ def _row(scene: Scene, service: Service, replica: Replica, *, is_explained: bool
         detail = "healthy" if task.status.health is Health.HEALTHY else task.status.state.label
         if slot.dead and slot.dead[-1].status.state is TaskState.LOST:
             detail += f"; came from {node_name(view, slot.dead[-1].node_id)}"
-    live = (one for one in reversed(slot.tasks) if one.is_live and replica.serves)
+    live = (task for task in reversed(slot.tasks) if task.is_live and replica.serves)
     return ReplicaRow(
         replica=replica,
         host=node_name(view, task.node_id if task else slot.node_id) or "",
@@ -356,7 +371,7 @@ def _row(scene: Scene, service: Service, replica: Replica, *, is_explained: bool
         address=min(task.addresses.values(), default="") if task else "",
         spark=spark(use),
         memory=size(use.memory_bytes) if use else "",
-        running=next((one for one in live if one.status.state is TaskState.RUNNING), None),
+        running=next((task for task in live if task.status.state is TaskState.RUNNING), None),
     )
 
 
@@ -367,7 +382,10 @@ def _facts(view: View, service: Service, copies: Statuses) -> Iterator[Fact]:
     yield Fact("Revision", [revision_in_words(view, service, service.revision)])
     yield Fact("Mode", [spec.mode.value] if spec.mode is not Mode.REPLICATED else [])
     if setting := spec.autoscale:
-        targets = [f"{one.metric.value} {one.metric.shown(one.value)}" for one in setting.targets]
+        targets = [
+            f"{target.metric.value} {target.metric.shown(target.value)}"
+            for target in setting.targets
+        ]
         periods = [str(period).replace("`", "") for period in setting.schedule]
         yield Fact("Autoscaling", [_limits(setting), *targets, *periods])
     ports = [
@@ -390,5 +408,5 @@ def _facts(view: View, service: Service, copies: Statuses) -> Iterator[Fact]:
         parts = [f"{cores:g} {'core' if cores == 1 else 'cores'}"] if cores else []
         parts += [size(amount.memory_bytes)] if amount.memory_bytes else []
         yield Fact(name, [f"{', '.join(parts)} each"] if parts else [])
-    yield Fact("Placement", [str(one) for one in task.constraints], is_code=True)
+    yield Fact("Placement", [str(constraint) for constraint in task.constraints], is_code=True)
     yield Fact("Needs", [dependency.service for dependency in spec.depends_on])

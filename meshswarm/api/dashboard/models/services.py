@@ -160,10 +160,10 @@ def replicas_of(view: View, service: Service, now_ms: int) -> list[Replica]:
 def by_service(problems: Sequence[Problem]) -> dict[str, list[Problem]]:
     """Return the problems that decide the condition of each service or run, the worst first."""
     found: dict[str, list[Problem]] = {}
-    for one in problems:
-        is_own = one.code.check in ("services", "jobs") or one.code in OF_REPLICAS
-        if is_own and one.services and tone_of(one) is not Tone.OK:
-            found.setdefault(one.services[-1], []).append(one)
+    for problem in problems:
+        is_own = problem.code.check in ("services", "jobs") or problem.code in OF_REPLICAS
+        if is_own and problem.services and tone_of(problem) is not Tone.OK:
+            found.setdefault(problem.services[-1], []).append(problem)
     return found
 
 
@@ -185,7 +185,9 @@ def state_of(
         serving=sum(replica.serves for replica in replicas),
         desired=len(replicas),
         since_ms=max((replica.since_ms for replica in replicas), default=service.updated_at_ms),
-        reason=next((one.reason for one in replicas if one.tone is Tone.WARN), Reason.NONE),
+        reason=next(
+            (replica.reason for replica in replicas if replica.tone is Tone.WARN), Reason.NONE
+        ),
         tiles=tiles,
         hosts=dict(sorted((view.nodes[node_id].name, len(tiles[node_id])) for node_id in up)),
         recent=heapq.nlargest(MAX_EVENTS, tasks, key=_changed_ms),
@@ -212,8 +214,8 @@ def _at_work(view: View, state: ServiceState, replicas: Sequence[Replica]) -> Se
     if rollout is None or not rollout.is_under_way:
         is_over = replicas and not any(replica.slot.live for replica in replicas)
         return evolve(state, detail=COMPLETED) if is_over else state
-    waiting = [one for one in replicas if one.tone is not Tone.OK]
-    step = "".join(f", {state.name}.{one.name} {one.clause}" for one in waiting[:1])
+    waiting = [replica for replica in replicas if replica.tone is not Tone.OK]
+    step = "".join(f", {state.name}.{replica.name} {replica.clause}" for replica in waiting[:1])
     pause = service_button("pause", "Pause", state.name, state.service.spec.stack)
     return evolve(
         state,
@@ -252,8 +254,10 @@ def _remedy(
     if run := view.runs.get(service.id):
         if run.job_id is None and problem.code is Code.JOB_FAILED:
             return service_button("restart", "Run again", name, stack)
-        return next((one for one in job_buttons(view, service) if one.verb == "job-run"), None)
-    replica = next((one for one in replicas if one.tone is Tone.WARN), None)
+        return next(
+            (button for button in job_buttons(view, service) if button.verb == "job-run"), None
+        )
+    replica = next((replica for replica in replicas if replica.tone is Tone.WARN), None)
     if replica is None or problem.code not in OF_REPLICAS:
         back = revert_button(view, service) if rollout and rollout.has_failed else None
         return back or state.button
@@ -279,11 +283,11 @@ def revert_button(view: View, service: Service) -> Button | None:
     if rollout is None or rollout.phase.goes_back:
         return None
     task = task_before(view, service)
-    kept = (one for one in view.revisions[service.id].values() if one.task == task)
+    kept = (revision for revision in view.revisions[service.id].values() if revision.task == task)
     stable = (
         view.revisions[service.id].get(rollout.stable_revision) if rollout.is_under_way else None
     )
-    earlier = max(kept, key=lambda one: one.number, default=stable)
+    earlier = max(kept, key=lambda folder: folder.number, default=stable)
     if earlier is None or earlier.number == service.revision:
         return None
     tag, present = _tag(earlier.task), _tag(service.spec.task)

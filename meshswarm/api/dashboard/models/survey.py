@@ -72,7 +72,7 @@ class Survey:
     def alerts(self) -> list[Alert]:
         """The alerts that fire, as `status` names them: without effects of others, and news."""
         found = firing(self.view, self.at_ms)
-        return [one for one in found if not one.cause and not one.is_news]
+        return [alert for alert in found if not alert.cause and not alert.is_news]
 
     @property
     def failing_jobs(self) -> dict[str, ServiceState]:
@@ -121,15 +121,15 @@ class Scene:
     @cached_property
     def troubles(self) -> list[Fold]:
         """The causes that `status` counts, with their effects. All is well if there are none."""
-        return [one for one in folded(self.problems) if one.cause.is_trouble]
+        return [fold for fold in folded(self.problems) if fold.cause.is_trouble]
 
     @cached_property
     def of_nodes(self) -> dict[str, list[Fold]]:
         """The troubles of each node, by its name."""
         found: dict[str, list[Fold]] = {}
-        for one in folded([x for x in self.problems if x.code is not Code.MASS_OUTAGE]):
-            if not one.cause.app and (one.cause.is_trouble or one.cause.code.check == "nodes"):
-                found.setdefault(one.cause.subject, []).append(one)
+        for fold in folded([x for x in self.problems if x.code is not Code.MASS_OUTAGE]):
+            if not fold.cause.app and (fold.cause.is_trouble or fold.cause.code.check == "nodes"):
+                found.setdefault(fold.cause.subject, []).append(fold)
         return found
 
 
@@ -169,7 +169,9 @@ def surveyed(view: View, now_ms: int, before: Survey | None = None) -> Survey:
         elif run.number == job.runs:
             last_runs[job.id] = state
     listed.sort(key=lambda state: _RANKS[state.condition])
-    newest = heapq.nlargest(MAX_EVENTS, [*listed, *last_runs.values()], lambda one: one.changed_ms)
+    newest = heapq.nlargest(
+        MAX_EVENTS, [*listed, *last_runs.values()], lambda state: state.changed_ms
+    )
     return Survey(
         view=view,
         at_ms=now_ms,
@@ -187,8 +189,10 @@ def _continued(problems: Sequence[Problem], earlier: Sequence[Problem]) -> list[
     """Return the problems. Those of replicas keep their beginnings when the first tasks go."""
     began = {x.key: x.since_ms for x in earlier if x.code in OF_REPLICAS and x.since_ms}
     return [
-        evolve(one, since_ms=min(one.since_ms, began[one.key])) if one.key in began else one
-        for one in problems
+        evolve(problem, since_ms=min(problem.since_ms, began[problem.key]))
+        if problem.key in began
+        else problem
+        for problem in problems
     ]
 
 
@@ -199,24 +203,26 @@ def events_of(view: View, states: Iterable[ServiceState], nodes: Sequence[Node])
     """
     found = [event for node in nodes for event in node_past(node)]
     for row in view.volume_sets.values() if nodes else ():
-        for one in row.history if row.volumes else ():
-            words = switched(view, row, one)
-            found.append(Event(at_ms=one.at_ms, kind="volume", name=row.title, event=words))
+        for switch in row.history if row.volumes else ():
+            words = switched(view, row, switch)
+            found.append(Event(at_ms=switch.at_ms, kind="volume", name=row.title, event=words))
     for state in states:
         own = {event.at_ms: event for event in service_past(view, state.service)}
         # A rollout stands for the revision with which it began.
         found += [own[at_ms] for at_ms in sorted(own)[-MAX_OF_ONE if nodes else 0 :]]
-        tasks = (one for one in state.recent if not nodes or one.status.state is not TaskState.LOST)
+        tasks = (
+            task for task in state.recent if not nodes or task.status.state is not TaskState.LOST
+        )
         found += [list(task_past(view, task))[-1] for task in tasks]
     found.sort(key=lambda event: event.name)
-    return [_briefly(one) for one in without_repeats(found)[:MAX_EVENTS]]
+    return [_briefly(repeated) for repeated in without_repeats(found)[:MAX_EVENTS]]
 
 
 def without_repeats(events: Iterable[Event]) -> list[Repeated]:
     """Return the latest of each kind of event, with the number of its kind, the latest first."""
     alike: dict[Event, list[Event]] = {}
-    for one in sorted(events, key=lambda event: -event.at_ms):
-        alike.setdefault(evolve(one, at_ms=0, id=""), []).append(one)
+    for other in sorted(events, key=lambda event: -event.at_ms):
+        alike.setdefault(evolve(other, at_ms=0, id=""), []).append(other)
     return [Repeated(**asdict(x[0], recurse=False), times=len(x)) for x in alike.values()]
 
 
@@ -237,7 +243,9 @@ def _concerned(before: Survey, view: View) -> Iterator[ServiceId]:
     yield from (row.service_id for row in _differing(old.observations, view.observations))
     nodes = {node.id for node in _differing(old.nodes, view.nodes)}
     for node_id in nodes:
-        yield from (view.tasks[one].service_id for one in view.tasks_by_node.get(node_id, ()))
+        yield from (
+            view.tasks[task_id].service_id for task_id in view.tasks_by_node.get(node_id, ())
+        )
     for service_id, state in before.states.items():
         if state.condition is not ServiceCondition.QUIET or (
             nodes and state.service.spec.mode.is_global

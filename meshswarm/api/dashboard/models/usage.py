@@ -105,23 +105,23 @@ def with_round(
         last=answers,
         cluster=_extended(usage.cluster, total, now_ms),
         nodes={
-            one: _extended(usage.nodes.get(one, ()), of_nodes.get(one), now_ms)
-            for one in view.nodes
+            node_id: _extended(usage.nodes.get(node_id, ()), of_nodes.get(node_id), now_ms)
+            for node_id in view.nodes
         },
         services={
-            one: _extended(
-                usage.services.get(one, ()),
-                _of_tasks(now_ms, view.tasks_by_service.get(one, ()), tasks),
+            service_id: _extended(
+                usage.services.get(service_id, ()),
+                _of_tasks(now_ms, view.tasks_by_service.get(service_id, ()), tasks),
                 now_ms,
             )
-            for one in services
+            for service_id in services
         },
         tasks=tasks,
     )
 
 
 def _of_tasks(now_ms: int, ids: Iterable[TaskId], tasks: Mapping[str, TaskUse]) -> Sample | None:
-    uses = [tasks[one] for one in ids if one in tasks]
+    uses = [tasks[task_id] for task_id in ids if task_id in tasks]
     if not any(use.cores for use in uses):
         return None
     return _total(now_ms, [(sum(use.cores[-1:]), use.memory_bytes) for use in uses])
@@ -133,7 +133,7 @@ def _total(now_ms: int, uses: Sequence[tuple[float, int]]) -> Sample | None:
 
 
 def _extended(series: Series, sample: Sample | None, now_ms: int) -> Series:
-    kept = [one for one in (*series, sample) if one and one.at_ms >= now_ms - KEPT_MS]
+    kept = [point for point in (*series, sample) if point and point.at_ms >= now_ms - KEPT_MS]
     if len(kept) > MAX_SAMPLES:
         del kept[min(range(1, len(kept) - 1), key=lambda i: kept[i + 1].at_ms - kept[i - 1].at_ms)]
     return tuple(kept)

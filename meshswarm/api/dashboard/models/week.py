@@ -35,25 +35,25 @@ def week_of(points: Sequence[Point]) -> Week:
     end_ms = points[-1].at_ms + STEP_MS
     span_ms = max(LEAST_SPAN_MS, end_ms - points[0].at_ms)
     width = 100 * STEP_MS / span_ms
-    placed = [(100 - 100 * (end_ms - one.at_ms) / span_ms, one) for one in points]
+    placed = [(100 - 100 * (end_ms - point.at_ms) / span_ms, point) for point in points]
     curves = []
     for title, name, least, shown in _CURVES[: 4 if any(x.requests for x in points) else 2]:
         known = {x.at_ms: getattr(x, name) for x in points if getattr(x, name) is not None}
         if not known:
             continue
         peak = max(known.values())
-        top = max(least, *(one.requests if name == "errors" else peak for one in points))
+        top = max(least, *(point.requests if name == "errors" else peak for point in points))
         steps = (
-            f"{'L' if one.at_ms - STEP_MS in known else 'M'}{left:.2f} "
-            f"{100 - 90 * known[one.at_ms] / top:.0f}h{width:.2f}"
-            for left, one in placed
-            if one.at_ms in known
+            f"{'L' if point.at_ms - STEP_MS in known else 'M'}{left:.2f} "
+            f"{100 - 90 * known[point.at_ms] / top:.0f}h{width:.2f}"
+            for left, point in placed
+            if point.at_ms in known
         )
         curves.append((title, shown(peak), "".join(steps)))
     marks = [
-        (kind, round(left + width / 2, 2), f"within {span(STEP_MS)} after {instant(one.at_ms)}")
-        for left, one in placed
-        for kind, has in (("release", one.has_release), ("takeover", one.has_takeover))
+        (kind, round(left + width / 2, 2), f"within {span(STEP_MS)} after {instant(point.at_ms)}")
+        for left, point in placed
+        for kind, has in (("release", point.has_release), ("takeover", point.has_takeover))
         if has
     ]
     return Week(span=span(span_ms), curves=curves, marks=marks)

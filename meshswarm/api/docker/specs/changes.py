@@ -201,9 +201,10 @@ def _with_project_mounts(
     spec: ServiceSpec, shown: ServiceSpec, present: ServiceSpec
 ) -> ServiceSpec:
     """Keep the unchanged mounts of a project's paths, of which Docker's clients see only a part."""
-    whole = {one.target: one for one in present.task.mounts if one.project_path}
+    whole = {mount.target: mount for mount in present.task.mounts if mount.project_path}
     mounts = (
-        whole.get(one.target, one) if one in shown.task.mounts else one for one in spec.task.mounts
+        whole.get(mount.target, mount) if mount in shown.task.mounts else mount
+        for mount in spec.task.mounts
     )
     return evolve(spec, task=evolve(spec.task, mounts=tuple(mounts)))
 
@@ -230,13 +231,13 @@ def rollback(view: View, service: Service) -> PostService:
 
 def _kept(posted: Json, around: Surroundings) -> Json:
     kept = as_swarm_keeps(posted)
-    for one in kept["TaskTemplate"].get("Networks", ()):
-        if "Target" not in one:
+    for network in kept["TaskTemplate"].get("Networks", ()):
+        if "Target" not in network:
             raise Invalid("Networks: each network needs a Target")
         try:
-            one["Target"] = target_id(one["Target"], around.networks)
+            network["Target"] = target_id(network["Target"], around.networks)
         except NotFound:
-            raise UnknownNetwork(one["Target"]) from None
+            raise UnknownNetwork(network["Target"]) from None
     return kept
 
 
@@ -273,7 +274,7 @@ def _beyond_runtime(present: ServiceSpec, spec: ServiceSpec) -> list[str]:
 
 def _with_entry(view: View, spec: ServiceSpec) -> ServiceSpec:
     """Add the network of the HTTP entry for Traefik's labels, as a deploy does."""
-    neighbours = (one.spec for one in view.services_of(spec.stack or ""))
+    neighbours = (service.spec for service in view.services_of(spec.stack or ""))
     if ENTRY in view.service_ids and labels_of(spec):
         return spec if any(map(is_own_proxy, (spec, *neighbours))) else attached(spec)
     return spec
@@ -310,9 +311,11 @@ def _pairs(new: Json, old: Json, path: list[str]) -> Iterator[tuple[Json, Json]]
     if not path:
         yield new, old
     elif path[0] == "Mounts":
-        had = {(one.get("Source"), one.get("Target")): one for one in old.get("Mounts", ())}
-        for one in new.get("Mounts", ()):
-            yield from _pairs(one, had.get((one.get("Source"), one.get("Target")), {}), path[1:])
+        had = {(mount.get("Source"), mount.get("Target")): mount for mount in old.get("Mounts", ())}
+        for mount in new.get("Mounts", ()):
+            yield from _pairs(
+                mount, had.get((mount.get("Source"), mount.get("Target")), {}), path[1:]
+            )
     elif path[0] in new and path[0] in old:
         yield from _pairs(new[path[0]], old[path[0]], path[1:])
 
@@ -324,14 +327,16 @@ def merged(before: Any, after: Any, present: Any, *, name: str = "") -> Any:
     if before == after:
         return present
     three = (before, after, present)
-    if name in _KEYED and all(isinstance(one, tuple | list | None) for one in three):
+    if name in _KEYED and all(isinstance(value, tuple | list | None) for value in three):
         items = _merged_items(before or (), after or (), present or ())
         return (items or None) if name == "security_opt" else tuple(items)
-    if all(attrs.has(type(one)) for one in three):
+    if all(attrs.has(type(value)) for value in three):
         fields = (field.name for field in attrs.fields(type(present)))
-        changes = {key: merged(*(getattr(one, key) for one in three), name=key) for key in fields}
+        changes = {
+            key: merged(*(getattr(value, key) for value in three), name=key) for key in fields
+        }
         return attrs.evolve(present, **changes)
-    if all(isinstance(one, Mapping) for one in three):
+    if all(isinstance(value, Mapping) for value in three):
         values = {
             key: merged(before.get(key), after.get(key), present.get(key), name=key)
             for key in {**present, **after}

@@ -32,7 +32,7 @@ _IMAGE = re.compile(
 
 def container_task(view: View, posted: Json, runtime: RuntimeKind, found: Findings) -> TaskSpec:
     """Return a task with all that the `ContainerSpec` says."""
-    variables = [one.partition("=") for one in posted.get("Env", ())]
+    variables = [variable.partition("=") for variable in posted.get("Env", ())]
     environment = {name: _text(text, found) for name, sign, text in variables if sign}
     if not all(name for name, _, _ in variables):
         found.doom("ContainerSpec.Env: a variable has no name")
@@ -49,7 +49,7 @@ def container_task(view: View, posted: Json, runtime: RuntimeKind, found: Findin
         working_dir=posted.get("Dir"),
         user=posted.get("User"),
         labels=posted.get("Labels", {}),
-        mounts=tuple(_mount(one, found) for one in posted.get("Mounts", ())),
+        mounts=tuple(_mount(mount, found) for mount in posted.get("Mounts", ())),
         healthcheck=None if is_disabled else healthcheck,
         healthcheck_disabled=is_disabled,
         stop_signal=posted.get("StopSignal"),
@@ -66,7 +66,9 @@ def _check(task: TaskSpec, found: Findings) -> None:
         found.faults.append("ContainerSpec: image reference must be provided")
     if task.image and not _is_reference(task.image):
         found.faults.append(f"ContainerSpec: {task.image[:80]!r} is not a valid repository/tag")
-    targets = Counter(one.target for one in task.mounts) + Counter(one.target for one in task.files)
+    targets = Counter(mount.target for mount in task.mounts) + Counter(
+        use.target for use in task.files
+    )
     twice = (path for path, count in targets.items() if count > 1)
     found.faults += (f"ContainerSpec: duplicate target {path[:80]!r}" for path in twice)
 
@@ -96,8 +98,8 @@ def _grace_period_s(nanoseconds: int, found: Findings) -> float:
 def _options(posted: Json, found: Findings) -> dict[str, Any]:
     dns = posted["DNSConfig"]
     limits = {
-        one.get("Name", ""): {"soft": one.get("Soft", 0), "hard": one.get("Hard", 0)}
-        for one in posted.get("Ulimits", ())
+        ulimit.get("Name", ""): {"soft": ulimit.get("Soft", 0), "hard": ulimit.get("Hard", 0)}
+        for ulimit in posted.get("Ulimits", ())
     }
     for address in dns.get("Nameservers", ()):
         if not is_address(address):
@@ -158,8 +160,10 @@ def _mount(posted: Json, found: Findings) -> Mount:
     if kind is MountKind.TMPFS and source:
         found.warnings.append(f"{field}: the source of a tmpfs has no effect")
         source = ""
-    options = {one: posted.get(f"{one.value.title()}Options", {}) for one in MountKind}
-    if any(given for one, given in options.items() if one is not kind):
+    options = {
+        mount_kind: posted.get(f"{mount_kind.value.title()}Options", {}) for mount_kind in MountKind
+    }
+    if any(given for mount_kind, given in options.items() if mount_kind is not kind):
         found.warnings.append(f"{field}: options for another type than {kind.value} have no effect")
     own = options[kind]
     if own.get("SizeBytes", 0) < 0:
@@ -234,9 +238,9 @@ def _healthcheck(posted: Json, found: Findings) -> HealthCheck:
 
 def _files(view: View, posted: Json, runtime: RuntimeKind, found: Findings) -> Iterator[FileUse]:
     for kind, noun in names.FILE_NOUNS.items():
-        for one in posted.get(f"{noun}s", ()):
-            name, file = one.get(f"{noun}Name", ""), one.get("File", {})
-            is_known = one.get(f"{noun}ID") == names.file_id(view, kind, name)
+        for use in posted.get(f"{noun}s", ()):
+            name, file = use.get(f"{noun}Name", ""), use.get("File", {})
+            is_known = use.get(f"{noun}ID") == names.file_id(view, kind, name)
             row = view.file(kind, name)
             if not is_known or row is None:
                 found.faults.append(f"{kind.value} not found: {name[:80]}")

@@ -27,4 +27,4 @@ class Findings:
 
 def _new(now: list[str], before: list[str]) -> list[str]:
     known = set(before)
-    return [one for one in dict.fromkeys(now) if one not in known]
+    return [text for text in dict.fromkeys(now) if text not in known]

@@ -160,8 +160,8 @@ def _resources(resources: Json, key: str, found: Findings) -> Resources:
 
 def _devices(reserved: Json, found: Findings) -> Iterator[DeviceRequest]:
     counted, named = Counter[str](), dict[str, list[str]]()
-    for one in reserved.get("GenericResources", ()):
-        given = one.get("NamedResourceSpec") or one.get("DiscreteResourceSpec") or {}
+    for resource in reserved.get("GenericResources", ()):
+        given = resource.get("NamedResourceSpec") or resource.get("DiscreteResourceSpec") or {}
         if given.keys() != {"Kind", "Value"}:
             found.warnings.append("GenericResources: one without a Kind or a Value has no effect")
         elif isinstance(given["Value"], str):
@@ -183,9 +183,9 @@ def _placed(task: TaskSpec, posted: Json, view: View, found: Findings) -> TaskSp
                 found.warnings.append(f"Placement.Constraints: no node will fit: {error}")
             else:
                 found.unparsed.append(f"Placement.Constraints: {error}")
-    for one in posted.get("Preferences", ()):
+    for preference in posted.get("Preferences", ()):
         try:
-            key = one.get("Spread", {}).get("SpreadDescriptor", "")
+            key = preference.get("Spread", {}).get("SpreadDescriptor", "")
             spread.append(placement_text.spread_key(key))
         except ValueError as error:  # Swarm accepts and ignores it
             found.warnings.append(f"Placement.Preferences has no effect: {error}")
@@ -200,7 +200,7 @@ def _placed(task: TaskSpec, posted: Json, view: View, found: Findings) -> TaskSp
 
 def _platform(posted: list[Json], view: View, found: Findings) -> str | None:
     """Return the only platform. Docker's command line lists all that the image is built for."""
-    pairs = ((one.get("OS", "linux"), one.get("Architecture", "")) for one in posted)
+    pairs = ((network.get("OS", "linux"), network.get("Architecture", "")) for network in posted)
     known = {f"{os}/{ARCHITECTURES.get(arch, arch)}".strip("/").lower() for os, arch in pairs}
     known.discard("unknown/unknown")  # the attestations of an image
     if len(known) <= 1:
@@ -219,8 +219,8 @@ def _connected(
     task: TaskSpec, posted: list[Json], around: Surroundings, found: Findings
 ) -> TaskSpec:
     uses: dict[str, NetworkUse] = {}
-    for one in posted:
-        target = one["Target"]
+    for other in posted:
+        target = other["Target"]
         if target in MODES:
             if len(posted) > 1:
                 found.warnings.append(
@@ -238,8 +238,8 @@ def _connected(
         found.warnings += network.warnings
         uses[target] = evolve(
             network.use,
-            aliases=tuple(one.get("Aliases", ())),
-            endpoint={"driver_opts": one["DriverOpts"]} if "DriverOpts" in one else {},
+            aliases=tuple(other.get("Aliases", ())),
+            endpoint={"driver_opts": other["DriverOpts"]} if "DriverOpts" in other else {},
         )
     return evolve(task, networks=tuple(uses.values()))
 
@@ -247,18 +247,19 @@ def _connected(
 def _ports(name: str, endpoint: Json, around: Surroundings, found: Findings) -> Iterator[Port]:
     posted = endpoint.get("Ports", ())
     others = _published_ports(around.view, name) if posted else {}
-    taken = {(one.get("PublishedPort", 0), Protocol(one["Protocol"])) for one in posted}
+    taken = {(network.get("PublishedPort", 0), Protocol(network["Protocol"])) for network in posted}
     seen = set()
-    for one in posted:
-        protocol, number = Protocol(one["Protocol"]), one.get("PublishedPort", 0)
-        if not 0 < one.get("TargetPort", 0) <= LAST_PORT or number > LAST_PORT:
+    for network in posted:
+        protocol, number = Protocol(network["Protocol"]), network.get("PublishedPort", 0)
+        if not 0 < network.get("TargetPort", 0) <= LAST_PORT or number > LAST_PORT:
             found.warnings.append(
-                f"EndpointSpec: port {number}:{one.get('TargetPort', 0)} has no effect: it needs "
+                f"EndpointSpec: port {number}:{network.get('TargetPort', 0)} has no effect: "
+                "it needs "
                 f"a TargetPort, and numbers up to {LAST_PORT}"
             )
             continue
-        port = Port(target=one["TargetPort"], published=number, protocol=protocol)
-        is_ingress = one["PublishMode"] == "ingress"
+        port = Port(target=network["TargetPort"], published=number, protocol=protocol)
+        is_ingress = network["PublishMode"] == "ingress"
         if is_ingress and endpoint["Mode"] == "dnsrr":
             found.faults.append(f"EndpointSpec: ingress port {port.inside} does not go with dnsrr")
         if is_ingress and protocol is Protocol.SCTP:
@@ -298,7 +299,9 @@ def _free_port(
     The search begins at a place that depends on the name, so services that are created at the same
     time rarely choose the same port.
     """
-    had = (one for one in (present.task.ports if present else ()) if one.inside == port.inside)
-    numbers = [one.published for one in had if one.published in FREE_PORTS]
+    had = (
+        other for other in (present.task.ports if present else ()) if other.inside == port.inside
+    )
+    numbers = [other.published for other in had if other.published in FREE_PORTS]
     numbers += going_round(FREE_PORTS, name)
-    return next((one for one in numbers if (one, port.protocol) not in taken), 0)
+    return next((number for number in numbers if (number, port.protocol) not in taken), 0)

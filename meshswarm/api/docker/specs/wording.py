@@ -42,5 +42,5 @@ def _replaced(fields: Json, path: list[str], posted: object, noted_for: object) 
     if rest or value != noted_for:
         return fields
     if posted is None:
-        return {name: one for name, one in fields.items() if name != key}
+        return {name: field for name, field in fields.items() if name != key}
     return fields | {key: posted}

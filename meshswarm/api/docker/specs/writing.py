@@ -88,11 +88,13 @@ def _update_config(policy: UpdatePolicy) -> Json:
 def _resources(task: TaskSpec) -> Json:
     limits, reserved = task.limits, task.reservations
     generic: list[Json] = []
-    for one in task.devices:
-        if not one.capabilities and one.ids:
-            generic += ({"NamedResourceSpec": {"Kind": one.kind, "Value": i}} for i in one.ids)
-        elif not one.capabilities and one.count:
-            generic.append({"DiscreteResourceSpec": {"Kind": one.kind, "Value": one.count}})
+    for request in task.devices:
+        if not request.capabilities and request.ids:
+            generic += (
+                {"NamedResourceSpec": {"Kind": request.kind, "Value": i}} for i in request.ids
+            )
+        elif not request.capabilities and request.count:
+            generic.append({"DiscreteResourceSpec": {"Kind": request.kind, "Value": request.count}})
     return _given(
         Limits=_given(NanoCPUs=limits.nano_cpus, MemoryBytes=limits.memory_bytes, Pids=limits.pids),
         Reservations=_given(
@@ -104,7 +106,7 @@ def _resources(task: TaskSpec) -> Json:
 def _placement(task: TaskSpec) -> Json:
     system, architecture = (*(task.platform or "").split("/"), "")[:2]
     return _given(
-        Constraints=[str(one) for one in task.constraints],
+        Constraints=[str(constraint) for constraint in task.constraints],
         Preferences=[{"Spread": {"SpreadDescriptor": key}} for key in task.placement.spread_over],
         MaxReplicas=task.placement.max_replicas_per_node,
         Platforms=task.platform and [_given(Architecture=architecture, OS=system)],
@@ -126,7 +128,7 @@ def _networks(task: TaskSpec) -> list[Json]:
 
 def _container(view: View, task: TaskSpec) -> Json:
     options, image = task.options, task.image or ""
-    hosts = (one.partition(":") for one in options.get("extra_hosts", ()))
+    hosts = (host.partition(":") for host in options.get("extra_hosts", ()))
     limits = sorted(options.get("ulimits", {}).items())
     variables = [f"{name}={text}" for name, text in sorted(task.environment.items())]
     return _given(
@@ -146,7 +148,9 @@ def _container(view: View, task: TaskSpec) -> Json:
         DNSConfig=_given(**{key: options.get(name) for key, name in names.DNS_OPTIONS.items()}),
         Secrets=_files(view, task, FileKind.SECRET),
         Configs=_files(view, task, FileKind.CONFIG),
-        Ulimits=[{"Name": name, "Soft": one["soft"], "Hard": one["hard"]} for name, one in limits],
+        Ulimits=[
+            {"Name": name, "Soft": limit["soft"], "Hard": limit["hard"]} for name, limit in limits
+        ],
         Isolation=options.get("isolation") or "default",
     ) | {"StopGracePeriod": nanoseconds(task.stop_grace_period_s)}
 

@@ -76,7 +76,7 @@ def _platform(text: str) -> str | None:
 
 def publish(texts: Sequence[str]) -> Edit:
     """Publish further ports. A port that is already published changes only by a written mode."""
-    added = [one for text in texts for one in parsed(_ports, text, "--publish-add")]
+    added = [port for text in texts for port in parsed(_ports, text, "--publish-add")]
 
     def edit(spec: ServiceSpec) -> ServiceSpec:
         try:
@@ -124,7 +124,7 @@ def unpublish(texts: Sequence[str]) -> Edit:
     def edit(spec: ServiceSpec) -> ServiceSpec:
         left = spec.task.ports
         for text, wanted in removed:
-            gone = [port for port in left if any(_is_meant(port, text, one) for one in wanted)]
+            gone = [port for port in left if any(_is_meant(port, text, other) for other in wanted)]
             if not gone:
                 said = f"the service does not publish {text}"
                 raise typer.BadParameter(said, param_hint="--publish-rm")

@@ -46,13 +46,13 @@ _MOUNT_KEYS: Mapping[str, MountKind | None] = {
 def mount(texts: Sequence[str]) -> Edit:
     """Add mounts. A mount replaces another one with the same target."""
     added = [parsed(_mount, text, "--mount-add") for text in texts]
-    _refuse_twice((one.target for one in added), "--mount-add")
+    _refuse_twice((mount.target for mount in added), "--mount-add")
 
     def edit(spec: ServiceSpec) -> ServiceSpec:
         if spec.task.runtime is not RuntimeKind.DOCKER:
             raise _unfit("a process sees the host's files as they are", "--mount-add")
-        targets = {one.target for one in added}
-        kept = [one for one in spec.task.mounts if one.target not in targets]
+        targets = {request.target for request in added}
+        kept = [mount for mount in spec.task.mounts if mount.target not in targets]
         return evolve(spec, task=evolve(spec.task, mounts=(*kept, *added)))
 
     return edit
@@ -63,9 +63,9 @@ def unmount(targets: Sequence[str]) -> Edit:
     removed = [parsed(mounts.target, text, "--mount-rm") for text in targets]
 
     def edit(spec: ServiceSpec) -> ServiceSpec:
-        present = {one.target: one for one in spec.task.mounts}
+        present = {mount.target: mount for mount in spec.task.mounts}
         _refuse_strangers(removed, present, "mount at", "--mount-rm")
-        left = tuple(one for target, one in present.items() if target not in removed)
+        left = tuple(mount for target, mount in present.items() if target not in removed)
         return evolve(spec, task=evolve(spec.task, mounts=left))
 
     return edit
@@ -136,9 +136,9 @@ def disuse(kind: FileKind, names: Sequence[str]) -> Edit:
     """Remove these configs or secrets."""
 
     def edit(spec: ServiceSpec) -> ServiceSpec:
-        had = [one.source for one in spec.task.files if one.kind is kind]
+        had = [use.source for use in spec.task.files if use.kind is kind]
         _refuse_strangers(names, had, kind.value, f"--{kind.value}-rm")
-        left = (one for one in spec.task.files if one.kind is not kind or one.source not in names)
+        left = (use for use in spec.task.files if use.kind is not kind or use.source not in names)
         return evolve(spec, task=evolve(spec.task, files=tuple(left)))
 
     return edit
@@ -168,15 +168,15 @@ def join(texts: Sequence[str]) -> Edit:
     `network_specs.as_known` completes their settings.
     """
     added = [parsed(_network, text, "--network-add") for text in texts]
-    _refuse_twice((one.name for one in added), "--network-add")
+    _refuse_twice((use.name for use in added), "--network-add")
 
     def edit(spec: ServiceSpec) -> ServiceSpec:
         task = spec.task
         is_alone = task.network_mode is None and task.network_service is None
         if task.runtime is not RuntimeKind.DOCKER or not is_alone:
             raise _unfit("the tasks of this service have no network of their own", "--network-add")
-        names = {one.name for one in added}
-        kept = [one for one in spec.task.networks if one.name not in names]
+        names = {request.name for request in added}
+        kept = [use for use in spec.task.networks if use.name not in names]
         return evolve(spec, task=evolve(spec.task, networks=(*kept, *added)))
 
     return edit
@@ -187,8 +187,8 @@ def leave(names: Sequence[str]) -> Edit:
 
     def edit(spec: ServiceSpec) -> ServiceSpec:
         present = spec.task.networks
-        _refuse_strangers(names, [one.name for one in present], "network", "--network-rm")
-        left = tuple(one for one in present if one.name not in names)
+        _refuse_strangers(names, [config.name for config in present], "network", "--network-rm")
+        left = tuple(config for config in present if config.name not in names)
         return evolve(spec, task=evolve(spec.task, networks=left))
 
     return edit
@@ -214,11 +214,11 @@ def reserve(texts: Sequence[str]) -> Edit:
     The number replaces the previous one for that kind.
     """
     added = [_device(text, "--generic-resource-add") for text in texts]
-    _refuse_twice((one.kind for one in added), "--generic-resource-add")
+    _refuse_twice((request.kind for request in added), "--generic-resource-add")
 
     def edit(spec: ServiceSpec) -> ServiceSpec:
-        kinds = {one.kind for one in added}
-        kept = [one for one in spec.task.devices if one.kind not in kinds]
+        kinds = {request.kind for request in added}
+        kept = [request for request in spec.task.devices if request.kind not in kinds]
         return evolve(spec, task=evolve(spec.task, devices=(*kept, *added)))
 
     return edit
@@ -229,9 +229,9 @@ def release(kinds: Sequence[str]) -> Edit:
 
     def edit(spec: ServiceSpec) -> ServiceSpec:
         present = spec.task.devices
-        names = [one.kind for one in present]
+        names = [config.kind for config in present]
         _refuse_strangers(kinds, names, "device of kind", "--generic-resource-rm")
-        left = tuple(one for one in present if one.kind not in kinds)
+        left = tuple(config for config in present if config.kind not in kinds)
         return evolve(spec, task=evolve(spec.task, devices=left))
 
     return edit
@@ -278,7 +278,7 @@ def no_longer_prefer(texts: Sequence[str]) -> Edit:
     def edit(spec: ServiceSpec) -> ServiceSpec:
         present = spec.task.placement.spread_over
         _refuse_strangers(removed, present, "preference for", "--placement-pref-rm")
-        return _placed(spec, tuple(one for one in present if one not in removed))
+        return _placed(spec, tuple(config for config in present if config not in removed))
 
     return edit
 

@@ -209,13 +209,13 @@ def constraints(added: Sequence[str], removed: Sequence[str]) -> Edit:
 
     def edit(spec: ServiceSpec) -> ServiceSpec:
         present = spec.task.constraints
-        for one in old:
-            if one not in present:
+        for constraint in old:
+            if constraint not in present:
                 raise typer.BadParameter(
-                    f"the service has no constraint {one}", param_hint="--constraint-rm"
+                    f"the service has no constraint {constraint}", param_hint="--constraint-rm"
                 )
-        kept = [one for one in present if one not in old]
-        changed = (*kept, *(one for one in new if one not in kept))
+        kept = [constraint for constraint in present if constraint not in old]
+        changed = (*kept, *(constraint for constraint in new if constraint not in kept))
         return evolve(spec, task=evolve(spec.task, constraints=changed))
 
     return edit

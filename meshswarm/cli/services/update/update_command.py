@@ -85,12 +85,21 @@ def update(
 def _with_options(command: Callable[..., None]) -> None:
     """Add the options of the table to the command's signature, which typer reads."""
     signature = inspect.signature(command)
-    own = [one for one in signature.parameters.values() if one.kind is not one.VAR_KEYWORD]
+    own = [
+        parameter
+        for parameter in signature.parameters.values()
+        if parameter.kind is not parameter.VAR_KEYWORD
+    ]
     added = [
         inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=kind)
         for name, kind in flags.OPTIONS.items()
     ]
-    ordered = [own[0], own[1], *added, *(one.replace(kind=one.KEYWORD_ONLY) for one in own[2:])]
+    ordered = [
+        own[0],
+        own[1],
+        *added,
+        *(parameter.replace(kind=parameter.KEYWORD_ONLY) for parameter in own[2:]),
+    ]
     command.__signature__ = signature.replace(parameters=ordered)  # type: ignore[attr-defined]
     command.__annotations__ |= flags.OPTIONS
 

@@ -38,11 +38,11 @@ _SILENCED = (Code.ROLLOUT_FAILED, Code.CRASH_LOOP, Code.SERVICE_DOWN, Code.JOB_F
 def troubles(view: View, now_ms: int) -> Iterator[Alert]:
     """Yield the stored alerts that last, and then the present ones, which replace them."""
     problems = problems_in(view, now_ms)
-    by_key = {one.key: one for one in problems}
-    yield from (one for one in view.alerts.values() if _lasts(view, one, now_ms))
-    for one in reversed(problems):  # the worst of a kind comes last
-        if (alert := _alert_of(view, one, now_ms)) is not None:
-            causes = causes_of(one, by_key) if one.code in _SILENCED else ()
+    by_key = {problem.key: problem for problem in problems}
+    yield from (alert for alert in view.alerts.values() if _lasts(view, alert, now_ms))
+    for problem in reversed(problems):  # the worst of a kind comes last
+        if (alert := _alert_of(view, problem, now_ms)) is not None:
+            causes = causes_of(problem, by_key) if problem.code in _SILENCED else ()
             cause = next(filter(None, (_alert_of(view, x, now_ms) for x in causes)), None)
             yield evolve(alert, cause=cause.key) if cause else alert
 
@@ -95,7 +95,9 @@ def _lasts(view: View, alert: Alert, now_ms: int) -> bool:
             whole = sum(x.state is CopyState.WHOLE and not x.obstacle for x in row.standbys)
             return whole < row.policy.copies and len(view.servers()) > 1
         case AlertKind.DRILL_FAILED:
-            return any(one.is_drill and one.title == name for one in restores_under_way(view))
+            return any(
+                restore.is_drill and restore.title == name for restore in restores_under_way(view)
+            )
         case AlertKind.COMMIT_FAILED if stack:
             return stack.outcome.is_open
         case AlertKind.COMMIT_WAITS if stack:

@@ -45,12 +45,14 @@ def firing(view: View, now_ms: int) -> list[Alert]:
         for alert in troubles(view, now_ms)
         if not (_awaits_rollout(view, alert) or _awaits_reboot(view, alert, rebooting))
     }
-    for key in [key for key, one in found.items() if is_of_commit(view, one)]:
+    for key in [key for key, alert in found.items() if is_of_commit(view, alert)]:
         del found[key]
         if key in view.alerts:  # it began before the commit, and is not over
             found[key] = view.alerts[key]
-    alerts = (_continued(one, view.alerts.get(key), found, now_ms) for key, one in found.items())
-    return sorted(alerts, key=lambda one: one.order)
+    alerts = (
+        _continued(alert, view.alerts.get(key), found, now_ms) for key, alert in found.items()
+    )
+    return sorted(alerts, key=lambda alert: alert.order)
 
 
 def alert_changes(view: View, now_ms: int) -> list[ChangeAlerts]:
@@ -58,8 +60,8 @@ def alert_changes(view: View, now_ms: int) -> list[ChangeAlerts]:
     if is_held(view):
         return []  # the troubles of a restore would be sent when the hold ends
     present = firing(view, now_ms)
-    put = [one for one in present if _state(one) != _state(view.alerts.get(one.key))]
-    ended = sorted(set(view.alerts) - {one.key for one in present})
+    put = [alert for alert in present if _state(alert) != _state(view.alerts.get(alert.key))]
+    ended = sorted(set(view.alerts) - {alert.key for alert in present})
     return [
         ChangeAlerts(
             put=tuple(put[at : at + AT_ONCE]),

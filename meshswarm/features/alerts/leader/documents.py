@@ -89,7 +89,7 @@ _NO_PREVIEWS = 1 << 2
 
 def notification_json(cluster: str, row: Notification, payload: Payload = Payload.JSON) -> bytes:
     """Return the message for a notification. It is the same in each attempt."""
-    told = [one for one in row.changes if not any(_extends(x, one) for x in row.changes)]
+    told = [change for change in row.changes if not any(_extends(x, change) for x in row.changes)]
     lines = [_line(cluster, change) for change in told[:MAX_LINES]]
 
     def with_count() -> list[str]:

@@ -107,7 +107,10 @@ class Notifier:
                 for name in view.alert_receivers if self._leads else ():
                     if name not in busy and self._due(view, name) is not None:
                         busy[name] = parts.create_task(self._deliver(name), name="alert delivery")
-                tests = (one.test_id != one.tested_id for one in view.alert_receivers.values())
+                tests = (
+                    receiver.test_id != receiver.tested_id
+                    for receiver in view.alert_receivers.values()
+                )
                 pause_s = DUE_S if any(tests) or view.notifications else None
                 del view  # it would keep old tasks in memory
                 await wait_at_most(pause_s, watch.wait())

@@ -88,9 +88,9 @@ class _Look:
         self._lacking = next((need for need in self._needs if need.missing), None)
         trends = history.trends_with(self._needs, now_ms)
         outlooks = [outlook_of(n, trends.get(n.metric), supply.replicas) for n in self._needs]
-        self._kept = max(outlooks, key=lambda one: one.replicas, default=None)
+        self._kept = max(outlooks, key=lambda outlook: outlook.replicas, default=None)
         urgent = (o for o in outlooks if o.is_high or (o.is_early and not self._is_stuck(o.need)))
-        self._urgent = max(urgent, key=lambda one: one.replicas, default=None)
+        self._urgent = max(urgent, key=lambda outlook: outlook.replicas, default=None)
         self.history = self._remembered(history, trends)
 
     def _remembered(self, history: History, trends: Mapping[Metric, Trend]) -> History:

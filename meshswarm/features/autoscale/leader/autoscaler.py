@@ -80,8 +80,10 @@ class Autoscaler:
 
     def _services(self, view: View) -> list[Service]:
         if self._listed[0] is not view.services:
-            scaled = [one for one in view.services.values() if one.spec.autoscale is not None]
-            self._listed = (view.services, sorted(scaled, key=lambda one: one.spec.name))
+            scaled = [
+                service for service in view.services.values() if service.spec.autoscale is not None
+            ]
+            self._listed = (view.services, sorted(scaled, key=lambda service: service.spec.name))
         return self._listed[1]
 
     async def _lead(self) -> None:

@@ -76,7 +76,9 @@ class EntrySource(MetricSource):
         core, rows = self._driver.core, self._driver.feed.view.services
         if core.leads:
             specs = {key: rows[key].spec for key in services if key in rows}
-            if asleep := {k for k, one in specs.items() if goes_to_zero(one) and not one.replicas}:
+            if asleep := {
+                k for k, spec in specs.items() if goes_to_zero(spec) and not spec.replicas
+            }:
                 self._woken |= asleep
                 self._news.set()
             return Reply(None)
@@ -88,19 +90,21 @@ class EntrySource(MetricSource):
 
     async def _collect(self, view: View, services: Sequence[Service]) -> dict[ServiceId, Measures]:
         entry = view.service_named(ENTRY)
-        wanted = [one for one in services if _has_target(one) or goes_to_zero(one.spec)]
-        routed = [one for one in wanted if entry and is_routed(one.spec)]
+        wanted = [
+            service for service in services if _has_target(service) or goes_to_zero(service.spec)
+        ]
+        routed = [service for service in wanted if entry and is_routed(service.spec)]
         why = "it has no HTTP route" if entry else "the cluster has no HTTP entry"
         unknown = Measures(readings=dict.fromkeys(METRICS, Reading(missing=why)))
-        measures = {one.id: unknown for one in wanted if _has_target(one)}
-        self._tallies = {one.id: self._tallies.get(one.id) or Tally() for one in routed}
+        measures = {service.id: unknown for service in wanted if _has_target(service)}
+        self._tallies = {service.id: self._tallies.get(service.id) or Tally() for service in routed}
         if entry is None or not routed:
             return measures
         # The entry's task stays on a node that is down. Waiting for its counts would forbid every
         # step down until the node returns.
         up = [n for n in _nodes_of(view, [entry]) if view.nodes[n].state is not NodeState.DOWN]
         answers = await self._ask_all(up, COUNTS, list(self._tallies))
-        counts = {view.nodes[key].name: _decoded(one) for key, one in answers.items()}
+        counts = {view.nodes[key].name: _decoded(answer) for key, answer in answers.items()}
         now_s = time.monotonic()
         for key, tally in self._tallies.items():
             self._tallies[key] = tally = tally.after(key, counts, now_s)
@@ -113,13 +117,15 @@ class EntrySource(MetricSource):
     async def _answering(self, view: View, services: Sequence[Service]) -> set[ServiceId]:
         """Return the services whose tasks are answering requests, or may be. Traefik counts a
         request only at its end, so it does not show a long one."""
-        nodes = {one.id: _nodes_of(view, [one]) for one in services}
+        nodes = {service.id: _nodes_of(view, [service]) for service in services}
         answers = await self._ask_all(_nodes_of(view, services), ANSWERING, list(nodes))
         busy = {
-            node_id: codec.structure(one.body, list[ServiceId]) if isinstance(one, Reply) else nodes
-            for node_id, one in answers.items()
+            node_id: codec.structure(answer.body, list[ServiceId])
+            if isinstance(answer, Reply)
+            else nodes
+            for node_id, answer in answers.items()
         }
-        return {key for key, own in nodes.items() if any(key in busy[one] for one in own)}
+        return {key for key, own in nodes.items() if any(key in busy[node_id] for node_id in own)}
 
     async def _ask_all(
         self, nodes: Iterable[NodeId], method: str, services: list[ServiceId]
@@ -145,7 +151,7 @@ class EntrySource(MetricSource):
 
 def _has_target(service: Service) -> bool:
     setting = service.spec.autoscale
-    return setting is not None and any(one.metric in METRICS for one in setting.targets)
+    return setting is not None and any(target.metric in METRICS for target in setting.targets)
 
 
 def _is_due(service: Service, measures: Measures) -> bool:

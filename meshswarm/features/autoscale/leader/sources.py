@@ -74,7 +74,9 @@ class _AmountSource(MetricSource):
         )
         readings = {key: Reading(value=amount) for key, amount in amounts.items()}
         readings |= {key: Reading(missing=why) for key, why in failures.items()}
-        return {key: Measures(readings={self._metric: one}) for key, one in readings.items()}
+        return {
+            key: Measures(readings={self._metric: reading}) for key, reading in readings.items()
+        }
 
     async def wait(self) -> None:
         """Pause longer than other sources, since each question starts a program or a query."""
@@ -98,7 +100,7 @@ class CommandSource(_AmountSource):
         if not serving:
             raise Unavailable("no task serves, so none can run the command")
         turn = self._failures.get(service_id, 0)
-        task = sorted(serving, key=lambda one: (-one.revision, one.slot))[turn % len(serving)]
+        task = sorted(serving, key=lambda task: (-task.revision, task.slot))[turn % len(serving)]
         assert task.node_id is not None, "the task runs"
         self._failures[service_id] = turn + 1  # a timeout cancels the rest of this function
         request = codec.unstructure(CommandRequest(task=task.id, argv=target.command))

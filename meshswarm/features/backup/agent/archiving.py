@@ -119,14 +119,14 @@ class Archiver:
         row = self._databases.row_of(part.name)
         if (server := await self._databases.server_of(row)) is None:
             return None
-        tags = tuple(one for one in order.tags if not one.startswith("backup="))
+        tags = tuple(tag for tag in order.tags if not tag.startswith("backup="))
         shipping = ShipOrder(
             repository=order.repository, tags=tags, volume=part.name, is_forced=True
         )
         archive, earlier = await self.ship(restic, shipping), order.streamed[part.name]
         listed = await snapshots(restic, tag_of(part)) if earlier else []
-        is_there = earlier and any(one.id.startswith(earlier.snapshot) for one in listed)
-        batches = [one.batch for one in listed if one.batch]
+        is_there = earlier and any(snapshot.id.startswith(earlier.snapshot) for snapshot in listed)
+        batches = [snapshot.batch for snapshot in listed if snapshot.batch]
         if earlier and is_there and can_share(earlier, server, archive, batches):
             part = evolve(
                 earlier, node=part.node, slots=part.slots, added_bytes=0, has_shrunk=False
@@ -144,7 +144,7 @@ class Archiver:
     async def _base(
         self, restic: Restic, order: SaveOrder, part: Part, server: Server, archive: Archive
     ) -> Part:
-        skipped = [posixpath.normpath(f"{server.folder}/{one}") for one in _TRANSIENT]
+        skipped = [posixpath.normpath(f"{server.folder}/{name}") for name in _TRANSIENT]
         skipped += order.skipped.get(part.name, ())
         async with self._databases.basing(self._databases.row_of(part.name)) as (path, start, stop):
             part = await save_path(restic, part, order.tags, path, skipped, reads_all=True)

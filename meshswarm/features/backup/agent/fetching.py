@@ -176,7 +176,11 @@ def _goal_of(recovery: Recovery, row: Restore) -> Goal:
 
 
 async def _batches(restic: Restic, recovery: Recovery, row: Restore) -> list[Batch]:
-    listed = [one.batch for one in await snapshots(restic, f"wal={recovery.line}") if one.batch]
+    listed = [
+        snapshot.batch
+        for snapshot in await snapshots(restic, f"wal={recovery.line}")
+        if snapshot.batch
+    ]
     return needed_for(recovery, _goal_of(recovery, row), listed)
 
 
@@ -193,7 +197,7 @@ def _gather(batch: Path, wal: Path) -> None:
 async def _read_all(restic: Restic, row: Restore) -> None:
     for part in row.parts:
         batches = await _batches(restic, part.recovery, row) if part.recovery else ()
-        for snapshot in (part.snapshot, *(one.id for one in batches)):
+        for snapshot in (part.snapshot, *(batch.id for batch in batches)):
             await _read(restic, evolve(part, snapshot=snapshot))
 
 
@@ -215,7 +219,7 @@ async def _size_of(restic: Restic, part: Part, paths: Sequence[str]) -> int:
             entry = parsed(line)
             inner = entry.get("path", "")[1:].partition("/")[2]
             missing.discard(inner)
-            total += entry.get("size", 0) if any(is_within(inner, one) for one in paths) else 0
+            total += entry.get("size", 0) if any(is_within(inner, path) for path in paths) else 0
     if missing:
         raise Conflict(f"this copy has no file or folder {min(missing)}")
     return total

@@ -44,18 +44,18 @@ class ReplacedData:
     async def listed(self) -> list[Replaced]:
         """Return the replaced data, the newest first."""
         found = (await self._by_place()).values()
-        return sorted(found, key=lambda one: -one.at_ms)[:MAX_LISTED]
+        return sorted(found, key=lambda replaced: -replaced.at_ms)[:MAX_LISTED]
 
     async def find(self, transfer: str, name: str) -> str:
         """Return the volume or path that has the data. Raises `NotFound`."""
-        for place, one in (await self._by_place()).items():
-            if (one.transfer, one.name) == (transfer, name):
+        for place, replaced in (await self._by_place()).items():
+            if (replaced.transfer, replaced.name) == (transfer, name):
                 return place
         raise NotFound(f"this copy of {name:.100} is gone", hint="meshswarm backup ls")
 
-    async def remove(self, one: Replaced) -> None:
+    async def remove(self, replaced: Replaced) -> None:
         """Delete replaced data, unless a container mounts it."""
-        await self._remove(await self.find(one.transfer, one.name))
+        await self._remove(await self.find(replaced.transfer, replaced.name))
 
     async def _remove(self, place: str) -> None:
         """Delete the data. A mark hides it meanwhile, so that half of it never counts as a copy."""
@@ -73,7 +73,7 @@ class ReplacedData:
             await asyncio.to_thread(mark.unlink, missing_ok=True)
 
     def _half_deleted(self) -> set[str]:
-        return {str(one.readlink()) for one in self._folder.glob("*.deleting")}
+        return {str(path.readlink()) for path in self._folder.glob("*.deleting")}
 
     async def tidy(self, before_ms: int) -> None:
         """Complete interrupted deletions, and delete the rows from before this time without data.
@@ -85,7 +85,7 @@ class ReplacedData:
         if not (rows := await asyncio.to_thread(self._rows)):
             return
         volumes = set(await self._data.own_names())
-        for row in (one for one in rows.values() if one.started_at_ms < before_ms):
+        for row in (restore for restore in rows.values() if restore.started_at_ms < before_ms):
             places = (retained_name(row.folders.get(name, name), row.staging) for name in row.names)
             if not any([await _exists(place, volumes) for place in places]):
                 await asyncio.to_thread((self._folder / f"{row.staging}.cbor").unlink)
@@ -100,7 +100,9 @@ class ReplacedData:
         volumes, rows = set(await self._data.own_names()), await asyncio.to_thread(self._rows)
         pairs = {(name, key) for key, row in rows.items() for name in row.names}
         pairs |= {
-            one.rpartition(".before-")[::2] for one in volumes if RETAINED_NAME.fullmatch(one)
+            volume.rpartition(".before-")[::2]
+            for volume in volumes
+            if RETAINED_NAME.fullmatch(volume)
         }
         found, hidden = {}, await asyncio.to_thread(self._half_deleted)
         for name, key in sorted(pairs):
@@ -114,13 +116,13 @@ class ReplacedData:
         self._known = found
         return found
 
-    async def _look(self, place: str, one: Replaced, row: Restore | None) -> Replaced:
+    async def _look(self, place: str, replaced: Replaced, row: Restore | None) -> Replaced:
         if row is not None:
-            paths = row.paths.get(one.name, ())
-            one = evolve(one, at_ms=row.started_at_ms, paths=paths)
+            paths = row.paths.get(replaced.name, ())
+            replaced = evolve(replaced, at_ms=row.started_at_ms, paths=paths)
         folder = Path(place) if is_path(place) else await self._data.place_of(place)
         with translated(self._data.node_name):
-            return await asyncio.to_thread(_measured, one, folder) if folder else one
+            return await asyncio.to_thread(_measured, replaced, folder) if folder else replaced
 
 
 async def _exists(place: str, volumes: Collection[str]) -> bool:
@@ -135,11 +137,11 @@ def _leave_mark(mark: Path, place: str) -> None:
     folders.sync(mark.parent)
 
 
-def _measured(one: Replaced, place: Path) -> Replaced:
+def _measured(replaced: Replaced, place: Path) -> Replaced:
     facts = place.stat()
     return evolve(
-        one,
+        replaced,
         at_ms=facts.st_ctime_ns // 10**6,
         size_bytes=folders.size_of(place) if place.is_dir() else facts.st_size,
-        paths=tuple(folders.existing(place, one.paths)) or one.paths,
+        paths=tuple(folders.existing(place, replaced.paths)) or replaced.paths,
     )

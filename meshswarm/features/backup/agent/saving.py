@@ -48,7 +48,7 @@ class Saver:
             return await self._save_unnamed(restic, order, order.unnamed_of)
         done: dict[str, Part] = {}
         async with AsyncExitStack() as held:
-            for part in sorted(order.parts, key=lambda one: one.name):
+            for part in sorted(order.parts, key=lambda part: part.name):
                 await held.enter_async_context(self.data.turn(part.name))
                 try:
                     if part.name in order.before:
@@ -60,7 +60,7 @@ class Saver:
                 for group_id in sorted(set(order.volume_groups.values()))
                 if self.snapshot_of is not None
             }
-            for part in (one for one in order.parts if one.name not in done):
+            for part in (part for part in order.parts if part.name not in done):
                 snapshot = groups.get(order.volume_groups.get(part.name, ""))
                 try:
                     with translated(self.data.node_name):
@@ -73,7 +73,7 @@ class Saver:
         (slot,), done = order.parts, []
         skipped = order.skipped.get(slot.name, ())
         for target, volume in sorted((await self.data.unnamed_of(of)).items()):
-            if any(is_within(target, one) for one in skipped):
+            if any(is_within(target, pattern) for pattern in skipped):
                 continue
             path = re.sub(r"[^\w.-]+", "-", target[1:], flags=re.ASCII)
             part = evolve(slot, name=f"{slot.name}.{path}"[:190], target=target)

@@ -47,7 +47,7 @@ def serve_repository(
     serve(
         calls.FETCH,
         calls.FetchOrder,
-        lambda one: fetcher.fetch(on(one.repository), one.restore, one.image),
+        lambda order: fetcher.fetch(on(order.repository), order.restore, order.image),
     )
     serve(calls.EXECUTE, calls.TaskCommand, execute)
     serve(calls.DISCARD, Restore, fetcher.discard)

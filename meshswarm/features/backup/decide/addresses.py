@@ -44,7 +44,7 @@ def login_in(url: str, variables: Mapping[str, str]) -> dict[str, str]:
     :raises Invalid: if one is missing, since restic would ask the cloud for the host's own login.
     """
     needed = _NEEDED.get(kind_of(url), ())
-    if missing := [one for one in needed if not any(map(variables.get, one.split(" or ")))]:
+    if missing := [name for name in needed if not any(map(variables.get, name.split(" or ")))]:
         raise Invalid(
             f"the login for {shown(url)} lacks {' and '.join(missing)}",
             hint="set the login in the environment, or in the file that --env-file names",

@@ -17,7 +17,7 @@ from meshswarm.store.view import View
 def with_arch(view: View, part: Part) -> Part:
     """Return a newly saved part, with its node's architecture if it has PostgreSQL's files."""
     specs = filter(None, (spec_named(view, slot.rpartition(".")[0]) for slot in part.slots))
-    is_mounted = any(database_of(one.task) == POSTGRES for one in specs)
+    is_mounted = any(database_of(spec.task) == POSTGRES for spec in specs)
     is_postgres = part.recovery or (is_mounted and not dump_of(view, part.name))
     node = view.node_named(part.node) if is_postgres else None
     return evolve(part, arch=arch_of(node)) if node else part

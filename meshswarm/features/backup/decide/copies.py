@@ -74,7 +74,7 @@ class Copy:
 
     def only(self, names: Collection[str]) -> Copy:
         """Return the copy with just these volumes and paths."""
-        parts = tuple(one for one in self.content.parts if one.name in names)
+        parts = tuple(part for part in self.content.parts if part.name in names)
         return evolve(self, content=evolve(self.content, parts=parts))
 
 
@@ -96,19 +96,19 @@ def all_copies(
     """
     found = [Copy(content=row, reason="backup of the cluster") for row in view.backups.values()]
     found += (
-        _of_snapshot(row, one, sizes)
+        _of_snapshot(row, snapshot, sizes)
         for row in sorted_groups(view)
-        for one in row.kept
-        if one.is_taken and one.backup in ("", *view.backups)
+        for snapshot in row.kept
+        if snapshot.is_taken and snapshot.backup in ("", *view.backups)
     )
-    found += (_of_retained(view, on, one) for on, own in retained_data.items() for one in own)
-    found += (_of_file(on, one) for on, own in files.items() for one in own)
+    found += (_of_retained(view, on, data) for on, own in retained_data.items() for data in own)
+    found += (_of_file(on, data) for on, own in files.items() for data in own)
     for on, own in replaced.items():
-        for key in {one.transfer for one in own}:
-            found.append(_of_replaced(on, [one for one in own if one.transfer == key]))
-    found.sort(key=lambda one: (one.content.started_at_ms, one.name), reverse=True)
+        for key in {data.transfer for data in own}:
+            found.append(_of_replaced(on, [data for data in own if data.transfer == key]))
+    found.sort(key=lambda copy: (copy.content.started_at_ms, copy.name), reverse=True)
     known = data_in(view)
-    return [_with_places(view, known, one) for one in found]
+    return [_with_places(view, known, copy) for copy in found]
 
 
 def copy_at(origin: Origin, sizes: Mapping[str, int], reason: str) -> Copy:
@@ -116,8 +116,8 @@ def copy_at(origin: Origin, sizes: Mapping[str, int], reason: str) -> Copy:
     place = "" if origin.kind is OriginKind.SNAPSHOT else origin.node_id  # snapshots move
     name = f"{kind_of(origin)}-{digest_id(place, origin.key)[:6]}"
     parts = tuple(
-        Part(kind=PartKind.DATA, name=one, snapshot=name, size_bytes=size_bytes)
-        for one, size_bytes in sorted(sizes.items())
+        Part(kind=PartKind.DATA, name=other, snapshot=name, size_bytes=size_bytes)
+        for other, size_bytes in sorted(sizes.items())
     )
     content = Backup(id=name, started_at_ms=origin.at_ms, ended_at_ms=origin.at_ms, parts=parts)
     return Copy(content=content, origin=origin, reason=reason)
@@ -169,11 +169,17 @@ def _why_retained(view: View, node_id: NodeId, retained: RetainedData) -> str:
 
 
 def _of_replaced(node_id: NodeId, some: Sequence[Replaced]) -> Copy:
-    at_ms, paths = min(one.at_ms for one in some), {x.name: x.paths for x in some if x.paths}
+    at_ms, paths = (
+        min(replaced.at_ms for replaced in some),
+        {x.name: x.paths for x in some if x.paths},
+    )
     origin = Origin(kind=OriginKind.REPLACED, node_id=node_id, key=some[0].transfer, at_ms=at_ms)
     only = first_few([path for own in paths.values() for path in own], 2)
     reason = f"only {only}, before a restore" if only else "before a restore"
-    copy = evolve(copy_at(origin, {one.name: one.size_bytes for one in some}, reason), paths=paths)
+    copy = evolve(
+        copy_at(origin, {replaced.name: replaced.size_bytes for replaced in some}, reason),
+        paths=paths,
+    )
     return _expiring(copy, at_ms) if some[0].expires else copy
 
 
@@ -194,17 +200,20 @@ def _with_places(view: View, known: Sequence[Data], copy: Copy) -> Copy:
         return copy
 
     def placed(part: Part) -> Part:
-        same, node = [one for one in known if one.name == part.name], name_of(view, origin.node_id)
+        same, node = (
+            [data for data in known if data.name == part.name],
+            name_of(view, origin.node_id),
+        )
         if origin.kind is OriginKind.FILE:  # another node than the volume's may keep the file
             jobs = filter(None, (job.spec.service.backup for job in view.jobs.values()))
-            node = next((one.node or "" for one in jobs if one.volume == part.name), "")
-        own = [one for one in same if one.node == node] or same
-        return evolve(part, node=node, slots=tuple(slot for one in own for slot in one.slots))
+            node = next((spec.node or "" for spec in jobs if spec.volume == part.name), "")
+        own = [data for data in same if data.node == node] or same
+        return evolve(part, node=node, slots=tuple(slot for data in own for slot in data.slots))
 
     parts = tuple(map(placed, copy.content.parts))
     content = evolve(copy.content, parts=parts)
-    sources = [one for one in known if one.node_id and part_for(content, one)]
-    is_unknown = len(sources) > len({one.name for one in sources})
+    sources = [data for data in known if data.node_id and part_for(content, data)]
+    is_unknown = len(sources) > len({data.name for data in sources})
     return evolve(copy, content=content, is_of_unknown_slot=is_unknown)
 
 
@@ -219,8 +228,8 @@ def services_of(data: Data | Part) -> set[str]:
 def data_with_copies(view: View, copies: Sequence[Copy]) -> list[Data]:
     """Return the cluster's data, and the deleted or unnamed data that only copies know."""
     found = data_in(view)
-    seen = {(one.name, slot) for one in found for slot in ("", *one.slots)}
-    for part in (one for copy in copies for one in copy.content.parts):
+    seen = {(data.name, slot) for data in found for slot in ("", *data.slots)}
+    for part in (part for copy in copies for part in copy.content.parts):
         marks = {(part.name, slot) for slot in part.slots or ("",)}
         if part.kind is PartKind.DATA and part.snapshot and not marks & seen:
             seen |= {*marks, (part.name, "")}
@@ -234,15 +243,18 @@ def sources_named(view: View, copies: Sequence[Copy], name: str) -> list[Data]:
 
     def is_of_stack(data: Data) -> bool:
         names = services_of(data) or {data.name}
-        specs = ((one, spec_named(view, one)) for one in names)
+        specs = ((name, spec_named(view, name)) for name in names)
         return any(
-            spec.stack == name if spec else one.startswith(f"{name}_") for one, spec in specs
+            spec.stack == name if spec else service.startswith(f"{name}_")
+            for service, spec in specs
         )
 
-    found = [one for one in known if name in (*services_of(one), *one.slots)]
-    found = found or [one for one in known if one.name == name] or list(filter(is_of_stack, known))
+    found = [data for data in known if name in (*services_of(data), *data.slots)]
+    found = (
+        found or [data for data in known if data.name == name] or list(filter(is_of_stack, known))
+    )
     if not found:
-        names = sorted({name for one in known for name in services_of(one) or [one.name]})
+        names = sorted({name for data in known for name in services_of(data) or [data.name]})
         raise NotFound(
             f"there is no service, volume or stack {name!r:.100} with data",
             details=[f"these have data: {listed(names, most=10)}"] if names else [],
@@ -253,8 +265,8 @@ def sources_named(view: View, copies: Sequence[Copy], name: str) -> list[Data]:
 
 def copy_named(copies: Sequence[Copy], name: str) -> Copy | None:
     """Return the copy with this short name, or with the name that `volume` commands use."""
-    names = ((one, one.origin.key.rpartition("/")[2] if one.origin else "") for one in copies)
-    return next((one for one, long in names if name in (one.name, long or None)), None)
+    names = ((copy, copy.origin.key.rpartition("/")[2] if copy.origin else "") for copy in copies)
+    return next((copy for copy, long in names if name in (copy.name, long or None)), None)
 
 
 def newest_copy(
@@ -266,30 +278,32 @@ def newest_copy(
     given it up. Raises `NotFound`.
     """
     usable = [
-        one
-        for one in copies
-        if one.kind != REPLACED and not one.is_of_unknown_slot
-        if not (one.origin and is_lost(view, one.origin.node_id))
+        copy
+        for copy in copies
+        if copy.kind != REPLACED and not copy.is_of_unknown_slot
+        if not (copy.origin and is_lost(view, copy.origin.node_id))
     ]
-    covers = [(one, names) for one in usable if (names := _covered(view, one, data))]
+    covers = [(copy, names) for copy in usable if (names := _covered(view, copy, data))]
     early = [
         pair for pair in covers if until_ms is None or pair[0].content.started_at_ms <= until_ms
     ]
     if until_ms is None:
         early = [pair for pair in early if pair[0].origin is None] or early
-    needed = {one.name for one in data if is_in_use(view, one) and not one.is_excluded}
+    needed = {other.name for other in data if is_in_use(view, other) and not other.is_excluded}
     needed &= {name for _, names in early for name in names}
     if not needed:  # the service is gone, and a partial backup may lack its most important data
         early.sort(key=lambda pair: not pair[0].content.is_whole)
-    if found := next((one for one, names in early if needed <= names), None):
+    if found := next((copy for copy, names in early if needed <= names), None):
         return found
-    title = listed(sorted({one.name for one in data}), most=3)
+    title = listed(sorted({other.name for other in data}), most=3)
     when = "" if until_ms is None else f" up to {utc_time(until_ms, with_seconds=True)}"
-    oldest = (one.content.started_at_ms for one, _ in covers[-1:] if not early)
+    oldest = (copy.content.started_at_ms for copy, _ in covers[-1:] if not early)
     first = f"meshswarm backup {'run' if plan_of(view) else 'enable REPOSITORY'}"
     raise NotFound(
         f"no backup{when} has the data of {title}",
-        details=[f"the oldest copy is from {utc_time(one, with_seconds=True)}" for one in oldest],
+        details=[
+            f"the oldest copy is from {utc_time(time_ms, with_seconds=True)}" for time_ms in oldest
+        ],
         hint="name a copy from `meshswarm backup ls`, or choose another time or less data"
         if copies
         else first,
@@ -305,21 +319,23 @@ def copy_until(
     """
 
     def bases(copy: Copy) -> list[Recovery]:
-        return [x.recovery for one in data if (x := part_for(copy.content, one)) and x.recovery]
+        return [x.recovery for other in data if (x := part_for(copy.content, other)) and x.recovery]
 
     ended = [x for x in copies if until_ms is None or all(y.at_ms <= until_ms for y in bases(x))]
     try:
-        copy = newest_copy(view, [one for one in ended if not one.base], data, until_ms)
+        copy = newest_copy(view, [copy for copy in ended if not copy.base], data, until_ms)
     except NotFound as error:
-        if ends := [one.at_ms for x in copies if x not in ended for one in bases(x)]:
+        if ends := [recovery.at_ms for x in copies if x not in ended for recovery in bases(x)]:
             error.hint = f"the earliest time is {utc_time(min(ends), with_seconds=True)}"
         raise
     lines = {row.stream.archive.line for row in view.volume_sets.values()}
-    is_gone = any(one.node_id and is_lost(view, one.node_id) for one in data)
+    is_gone = any(other.node_id and is_lost(view, other.node_id) for other in data)
     if until_ms is None and not is_gone:
         return copy
     if not bases(copy):  # the database was stopped at that time, and its WAL may have gone on
-        copy = next((x for x in ended if any(one.line in lines for one in bases(x))), copy)
+        copy = next(
+            (x for x in ended if any(recovery.line in lines for recovery in bases(x))), copy
+        )
     return evolve(copy, goal=Goal(at_ms=until_ms or 0))
 
 
@@ -329,12 +345,12 @@ def is_in_use(view: View, data: Data) -> bool:
     named = {mount.target for spec in specs for mount in spec.task.mounts if mount.source}
     held = filter(None, map(view.held_volumes.get, data.slots))
     if data.target:
-        return data.target not in named and any(one.unnamed_of in view.services for one in held)
+        return data.target not in named and any(row.unnamed_of in view.services for row in held)
     return bool(data.services)
 
 
 def _covered(view: View, copy: Copy, data: Sequence[Data]) -> set[str]:
     """Return the data that the copy has, or that a dump in it rebuilds."""
-    names = {one.name for one in data if part_for(copy.content, one)}
+    names = {other.name for other in data if part_for(copy.content, other)}
     dumps = filter(None, (dump_of(view, name) for name in names if copy.kind != SNAPSHOT))
-    return names.union(*(one.rebuilds for one in dumps))
+    return names.union(*(spec.rebuilds for spec in dumps))

@@ -46,12 +46,12 @@ def _next(plan: BackupPlan, schedule: str, last_ms: int) -> int | None:
 def connected(data: Iterable[Data], links: Callable[[Data], Iterable[str]]) -> list[list[Data]]:
     """Group the data. Items of one node form a group if they share a slot or are co-located."""
     groups: list[tuple[set[tuple[NodeId | None, str]], list[Data]]] = []
-    for one in data:
-        marks = {(one.node_id, mark) for mark in (*one.slots, *links(one))}
+    for other_data in data:
+        marks = {(other_data.node_id, mark) for mark in (*other_data.slots, *links(other_data))}
         joined = [group for group in groups if group[0] & marks]
         groups = [group for group in groups if not group[0] & marks]
         members = [other for _, others in joined for other in others]
-        groups.append((marks.union(*(known for known, _ in joined)), [*members, one]))
+        groups.append((marks.union(*(known for known, _ in joined)), [*members, other_data]))
     return [members for _, members in groups]
 
 
@@ -66,9 +66,9 @@ def to_save(view: View) -> list[list[Data]]:
 
     The data of a removed service is saved only if it was before, since it may have been excluded.
     """
-    data = (one for one in data_in(view) if not one.is_excluded and not _is_left(view, one))
-    wanted = (one for one in data if one.services or newest_with(view, [one]))
-    return connected(wanted, lambda one: volume_groups_with(view, one))
+    data = (data for data in data_in(view) if not data.is_excluded and not _is_left(view, data))
+    wanted = (other for other in data if other.services or newest_with(view, [other]))
+    return connected(wanted, lambda name: volume_groups_with(view, name))
 
 
 def _is_left(view: View, data: Data) -> bool:
@@ -107,7 +107,9 @@ def with_data(view: View, order: SaveOrder, data: Data, node_id: NodeId) -> Save
     """Add the data to a node's order. Raises `Unavailable` if its dump cannot be made now."""
     if (dump := dump_of(view, data.name)) is not None and dump.before:
         jobs = (job.spec.service for job in view.jobs.values())
-        timeout_s = next(one.active_deadline_s for one in jobs if one.backup == dump) or TIMEOUT_S
+        timeout_s = (
+            next(spec.active_deadline_s for spec in jobs if spec.backup == dump) or TIMEOUT_S
+        )
         task_id = task_for(view, node_id, dump)
         command = TaskCommand(task_id=task_id, argv=dump.before, timeout_s=timeout_s)
         before, rebuilt = {**order.before, data.name: command}, (*order.rebuilt, *dump.rebuilds)
@@ -142,9 +144,9 @@ def with_unnamed(view: View) -> dict[str, HeldVolumes]:
 
 def never_saved(view: View) -> list[str]:
     """Return the services whose unnamed volumes no backup saves. Jobs and drills keep no data."""
-    lasting = {one.id for one in view.services.values() if not one.spec.mode.is_job}
-    names = {one.service for one in view.held_volumes.values() if one.unnamed_of in lasting}
-    trials = {trial_name(one, row.id) for row in view.restores.values() for one in row.trials}
+    lasting = {service.id for service in view.services.values() if not service.spec.mode.is_job}
+    names = {held.service for held in view.held_volumes.values() if held.unnamed_of in lasting}
+    trials = {trial_name(trial, row.id) for row in view.restores.values() for trial in row.trials}
     return sorted(names - with_unnamed(view).keys() - trials)
 
 
@@ -154,7 +156,11 @@ def unnamed_orders(view: View, blank: SaveOrder) -> Iterator[tuple[NodeId, SaveO
         assert held.node_id is not None, "unnamed volumes have a node"
         node = name_of(view, held.node_id)
         part = Part(kind=PartKind.DATA, name=held.key, node=node, slots=(held.key,))
-        paths = (one[1:] for one in excluded_by(view.find_service(name).spec) if one[0] == ":")
+        paths = (
+            pattern[1:]
+            for pattern in excluded_by(view.find_service(name).spec)
+            if pattern[0] == ":"
+        )
         order = evolve(blank, parts=(part,), skipped={held.key: tuple(paths)})
         yield held.node_id, evolve(order, unnamed_of=held.unnamed_of)
 
@@ -166,5 +172,7 @@ def image_nodes(view: View) -> Sequence[NodeId]:
         for node in view.sorted_nodes()
         if node.state is NodeState.READY and RuntimeKind.DOCKER in node.description.runtimes
     ]
-    nodes.sort(key=lambda one: (one.role is not NodeRole.MANAGER, bool(one.description.low_disk)))
+    nodes.sort(
+        key=lambda node: (node.role is not NodeRole.MANAGER, bool(node.description.low_disk))
+    )
     return [node.id for node in nodes]

@@ -45,15 +45,15 @@ def plan_rebuild(view: View, backup: str, *, accepts_sizes: bool = False) -> Reb
             plan.warnings.append(f"the backup {backup} lacks images ({part.failure}); {way}")
     groups = restores.groups_of(view, _stranded(view))
     for group in sorted(groups, key=lambda group: not _services(group)):
-        node_id, names = group[0].node_id, tuple(one.name for one in group)
+        node_id, names = group[0].node_id, tuple(data.name for data in group)
         assert node_id is not None, "stranded data has a node"
-        wanted = [one for one in group if not one.is_excluded]
+        wanted = [data for data in group if not data.is_excluded]
         if not _services(wanted) and newest_with(view, wanted) is None:
             plan.empties.append(ForgetVolumes(node_id=node_id, names=names, force=True))
             continue
         said = plan.obstacles if _services(group) else plan.warnings
         title = listed(_services(group) or names, most=3)
-        doubts = (_doubt(view, one, backup, accepts_sizes) for one in wanted if one.services)
+        doubts = (_doubt(view, data, backup, accepts_sizes) for data in wanted if data.services)
         if found := [f"{title}: {doubt}" for doubt in doubts if doubt]:
             said.extend(found)
             continue
@@ -66,12 +66,12 @@ def plan_rebuild(view: View, backup: str, *, accepts_sizes: bool = False) -> Reb
 
 
 def _stranded(view: View) -> list[Data]:
-    old = (one for one in data_in(view) if awaits_restore(view, one.node_id))
-    return [one for one in old if restores.is_stranded(view, one)]
+    old = (data for data in data_in(view) if awaits_restore(view, data.node_id))
+    return [data for data in old if restores.is_stranded(view, data)]
 
 
 def _services(group: Sequence[Data]) -> list[str]:
-    return sorted({name for one in group for name in one.services})
+    return sorted({name for data in group for name in data.services})
 
 
 def _doubt(view: View, data: Data, backup: str, accepts_sizes: bool) -> str:
@@ -93,14 +93,17 @@ def _doubt(view: View, data: Data, backup: str, accepts_sizes: bool) -> str:
 
 def _never_restored(view: View) -> Iterator[str]:
     for saved in (
-        one for row in newest_first(view)[:1] for one in row.parts if one.target and one.size_bytes
+        part
+        for row in newest_first(view)[:1]
+        for part in row.parts
+        if part.target and part.size_bytes
     ):
         service = saved.slots[0].rpartition(".")[0]
         yield (
             f"the unnamed volume of {service} at {saved.target} starts empty; for its data, "
             f"mount a named volume there, and run: meshswarm backup restore {quote(service)}"
         )
-    for data in (one for one in data_in(view) if one.services and not one.is_excluded):
+    for data in (data for data in data_in(view) if data.services and not data.is_excluded):
         if data.node_id is None:
             said = f"{data.name} is on shared storage, which is left as it is"
         elif awaits_restore(view, data.node_id) and not restores.is_stranded(view, data):
@@ -124,7 +127,7 @@ def missing_images(view: View) -> Restore | None:
 
 def needless_nodes(view: View) -> list[Node]:
     """Return the old nodes that have neither data to restore nor labels to pass on."""
-    needed = {one.node_id for one in _stranded(view)}
+    needed = {data.node_id for data in _stranded(view)}
     return [
         node
         for node in old_nodes(view)

@@ -64,10 +64,10 @@ def stages_of(specs: Sequence[ServiceSpec]) -> list[list[ServiceSpec]]:
     """
     stages: list[list[ServiceSpec]] = []
     while specs:
-        needed = {one.service for spec in specs for one in spec.depends_on}
-        free = [one for one in specs if one.name not in needed] or list(specs)
-        stages.insert(0, [one for one in free if not database_of(one.task)] or free)
-        specs = [one for one in specs if one not in stages[0]]
+        needed = {dependency.service for spec in specs for dependency in spec.depends_on}
+        free = [spec for spec in specs if spec.name not in needed] or list(specs)
+        stages.insert(0, [spec for spec in free if not database_of(spec.task)] or free)
+        specs = [spec for spec in specs if spec not in stages[0]]
     return stages
 
 
@@ -75,27 +75,29 @@ def to_repeat(
     release: Rehearsal, stage: Sequence[ServiceSpec], results: Mapping[str, TrialResult]
 ) -> list[ServiceSpec]:
     """Return the failed services that may only have started before another one of their stage."""
-    failed = [one for one in stage if results[one.name].failure]
-    is_final = len(failed) == len(stage) or any(one.name in release.migrations for one in failed)
+    failed = [spec for spec in stage if results[spec.name].failure]
+    is_final = len(failed) == len(stage) or any(spec.name in release.migrations for spec in failed)
     return [] if is_final else failed
 
 
 def data_for(view: View, specs: Sequence[ServiceSpec]) -> list[Data]:
     """Return the present data that one replica of each service mounts."""
     slots = _slots(view, specs)
-    names = {data_name(x, slots[one.name]) for one in specs for x in one.task.mounts}
+    names = {data_name(x, slots[spec.name]) for spec in specs for x in spec.task.mounts}
     known = data_with_copies(view, all_copies(view, {}, {}, {}, {}))
-    own = [one for one in known if {*one.slots} & {*slots.values()}]
-    named = {one.name: one for one in (*known, *own) if one.name in names and one.node}
-    named |= {one.name: one for one in own if one.name in names}
-    return [*named.values(), *(one for one in own if one.target and is_in_use(view, one))]
+    own = [data for data in known if {*data.slots} & {*slots.values()}]
+    named = {data.name: data for data in (*known, *own) if data.name in names and data.node}
+    named |= {data.name: data for data in own if data.name in names}
+    return [*named.values(), *(data for data in own if data.target and is_in_use(view, data))]
 
 
 def _slots(view: View, specs: Sequence[ServiceSpec]) -> dict[str, str]:
     held = {x.service: key for key, x in sorted(view.held_volumes.items(), reverse=True)}
     return {
-        one.name: held.get(one.name, f"{one.name}.1") if one.mode.is_global else f"{one.name}.1"
-        for one in specs
+        spec.name: held.get(spec.name, f"{spec.name}.1")
+        if spec.mode.is_global
+        else f"{spec.name}.1"
+        for spec in specs
     }
 
 
@@ -105,15 +107,15 @@ def source_for(view: View, specs: Sequence[ServiceSpec]) -> VolumeGroup | Copy |
     Return None if there is no such data. Raises `Conflict` if nothing has all of it.
     """
     slots, data = _slots(view, specs), data_for(view, specs)
-    mounts = ((x, slots[one.name]) for one in specs for x in one.task.mounts if not x.read_only)
-    written = {data_name(*one) for one in mounts}
-    needed = [one for one in data if one.name in written and not one.is_excluded]
-    names = {one.name for one in needed}
-    for row in (one for one in sorted_groups(view) if not one.policy.streams):
-        if names <= {*row.names} and any(one.name in row.names for one in data):
+    mounts = ((x, slots[spec.name]) for spec in specs for x in spec.task.mounts if not x.read_only)
+    written = {data_name(*mount) for mount in mounts}
+    needed = [other for other in data if other.name in written and not other.is_excluded]
+    names = {data.name for data in needed}
+    for row in (group for group in sorted_groups(view) if not group.policy.streams):
+        if names <= {*row.names} and any(other.name in row.names for other in data):
             return row
     backup = newest_with(view, needed or data)
-    if backup is not None and all(part_for(backup, one) for one in needed):
+    if backup is not None and all(part_for(backup, data) for data in needed):
         return Copy(content=backup, reason="", goal=Goal())
     if not needed:
         return None
@@ -138,22 +140,26 @@ def plan_rehearsal(
         group = [evolve(x, services=tuple({*x.services} & slots.keys())) for x in data]
         row = restore_of(view, group, row.node_id, copy.name, parts, with_dumps=not copy.origin)
         row = with_goal(evolve(row, origin=copy.origin), copy.goal)
-    names = {data_name(x, slots[one.name]) for one in release.specs for x in one.task.mounts}
+    names = {data_name(x, slots[spec.name]) for spec in release.specs for x in spec.task.mounts}
     row = evolve(
         row,
         id=key,
         title=stack,
         empties=tuple(sorted(filter(VOLUME_NAME.fullmatch, names - {x.name for x in row.parts}))),
-        folders={one.name: one.name for one in row.parts if is_path(one.name)},
+        folders={part.name: part.name for part in row.parts if is_path(part.name)},
         slots=tuple(slots.values()),
         trials=tuple(slots.values()),
         is_joint=True,
         opening=Opening(stack=stack, rehearsal=release),
     )
-    near = [row.origin.node_id if row.origin else None, *(one.node_id for one in data)]
-    near += (one.node_id for one in view.tasks.values() if one.stack == stack and one.is_live)
-    nodes = [one for one in dict.fromkeys((*near, *image_nodes(view))) if one in image_nodes(view)]
-    return _placed(view, [evolve(row, node_id=one) for one in nodes if one], release)
+    near = [row.origin.node_id if row.origin else None, *(other.node_id for other in data)]
+    near += (task.node_id for task in view.tasks.values() if task.stack == stack and task.is_live)
+    nodes = [
+        node_id
+        for node_id in dict.fromkeys((*near, *image_nodes(view)))
+        if node_id in image_nodes(view)
+    ]
+    return _placed(view, [evolve(row, node_id=node_id) for node_id in nodes if node_id], release)
 
 
 def _placed(view: View, rows: Sequence[Restore], release: Rehearsal) -> Restore:
@@ -163,8 +169,8 @@ def _placed(view: View, rows: Sequence[Restore], release: Rehearsal) -> Restore:
         node = view.nodes[row.node_id]
         trials = [trial_spec(x, at, row) for x, at in zip(release.specs, row.trials, strict=True)]
         unit = Unit(
-            tasks=tuple((one.name, one.task) for one in trials),
-            slots=frozenset((one.name, ANY_SLOT) for one in trials),
+            tasks=tuple((spec.name, spec.task) for spec in trials),
+            slots=frozenset((spec.name, ANY_SLOT) for spec in trials),
         )
         load = Occupancy(PassState(view, view.clock_ms), unit).of(node.id)
         refusal = misfit(unit, node, load, WITHOUT_COMPANY)
@@ -176,9 +182,9 @@ def _placed(view: View, rows: Sequence[Restore], release: Rehearsal) -> Restore:
 
 def left_empty(view: View, row: Restore, specs: Sequence[ServiceSpec]) -> Iterator[str]:
     """Yield the data that production has, and that starts empty in this rehearsal."""
-    copied = {one.name for one in row.parts} if not row.imports else {*row.names}
-    yield from (one.name for one in data_for(view, specs) if one.name not in copied)
-    with_unnamed = {name for one in row.parts if one.target for name in services_of(one)}
+    copied = {part.name for part in row.parts} if not row.imports else {*row.names}
+    yield from (data.name for data in data_for(view, specs) if data.name not in copied)
+    with_unnamed = {name for part in row.parts if part.target for name in services_of(part)}
     for held in filter(None, map(view.held_volumes.get, row.trials)):
         if held.unnamed_of in view.services and held.service not in with_unnamed:
             yield f"the unnamed volumes of {held.service}"
@@ -188,9 +194,9 @@ def unused_snapshots(view: View, now_ms: float) -> list[DropSnapshot]:
     """Return the commands that drop the snapshots which the clients of rehearsals have left."""
     used = {row.origin.key for row in view.restores.values() if row.origin and row.phase.is_open}
     return [
-        DropSnapshot(id=row.id, name=one.name)
+        DropSnapshot(id=row.id, name=snapshot.name)
         for row in sorted_groups(view)
-        for one in row.kept
-        if one.label == REHEARSAL and one.at_ms + OPEN_MS < now_ms
-        if f"{row.id}/{one.name}" not in used
+        for snapshot in row.kept
+        if snapshot.label == REHEARSAL and snapshot.at_ms + OPEN_MS < now_ms
+        if f"{row.id}/{snapshot.name}" not in used
     ]

@@ -41,16 +41,18 @@ from meshswarm.store.view import View
 def all_data_named(view: View, name: str) -> list[Data]:
     """Return the data of the service, slot, volume, path or stack with this name."""
     known = data_in(view)
-    found = [one for one in known if name in one.services or (name in one.slots and one.services)]
-    found = found or [one for one in known if one.name == name]
-    found = found or [one for one in known if name in {s.stack for s in _specs(view, [one])}]
+    found = [
+        data for data in known if name in data.services or (name in data.slots and data.services)
+    ]
+    found = found or [data for data in known if data.name == name]
+    found = found or [data for data in known if name in {s.stack for s in _specs(view, [data])}]
     if not found and name in saved_names(view):
         raise NotFound(
             f"a backup has the data of {name}, but no service uses that data now",
             hint="start the service once with `meshswarm up -d`, and then restore it",
         )
     if not found:
-        names = sorted({name for one in known for name in one.services or [one.name]})
+        names = sorted({name for data in known for name in data.services or [data.name]})
         raise NotFound(
             f"there is no service, volume or stack {name!r:.100} with data",
             details=[f"these have data: {listed(names, most=10)}"] if names else [],
@@ -63,21 +65,23 @@ def all_data_named(view: View, name: str) -> list[Data]:
 def saved_names(view: View) -> set[str]:
     """Return the volumes, paths and services of which a backup has data."""
     parts = [
-        one for row in view.backups.values() for one in row.parts if one.slots and one.snapshot
+        part for row in view.backups.values() for part in row.parts if part.slots and part.snapshot
     ]
-    return {one.name for one in parts} | {x.rpartition(".")[0] for one in parts for x in one.slots}
+    return {part.name for part in parts} | {
+        x.rpartition(".")[0] for part in parts for x in part.slots
+    }
 
 
 def data_named(view: View, name: str) -> list[Data]:
     """Return the data that a restore of this name means. If some of it is stranded, only that."""
     found = all_data_named(view, name)
-    own = [one for one in found if one.node_id is not None]
+    own = [data for data in found if data.node_id is not None]
     if not own:
         raise Invalid(
             f"{found[0].name} is on storage that the nodes share, which meshswarm never overwrites",
             hint="--to FILE writes its copy to a tar file, and --into takes a node's own volume",
         )
-    return [one for one in own if is_stranded(view, one)] or own
+    return [data for data in own if is_stranded(view, data)] or own
 
 
 def is_stranded(view: View, data: Data) -> bool:
@@ -97,9 +101,9 @@ def groups_of(view: View, data: Sequence[Data]) -> list[list[Data]]:
             if spec.task.main_service:
                 yield f"{spec.task.main_service}.{slot.rpartition('.')[2]}"
 
-    stranded = connected((one for one in data_in(view) if is_stranded(view, one)), links)
-    present = [one for one in data if one.node_id and not is_lost(view, one.node_id)]
-    return [*(g for g in stranded if any(one in data for one in g)), *connected(present, links)]
+    stranded = connected((other for other in data_in(view) if is_stranded(view, other)), links)
+    present = [other for other in data if other.node_id and not is_lost(view, other.node_id)]
+    return [*(g for g in stranded if any(other in data for other in g)), *connected(present, links)]
 
 
 def plan_restore(
@@ -140,24 +144,24 @@ def placed(
 
 def _content(view: View, group: Sequence[Data], node_id: NodeId, until_ms: int | None) -> Restore:
     title = _title_of(view, group)
-    wanted = [one for one in group if not one.is_excluded]
-    backup = newest_with(view, [one for one in wanted if one.services] or wanted, until_ms)
+    wanted = [data for data in group if not data.is_excluded]
+    backup = newest_with(view, [data for data in wanted if data.services] or wanted, until_ms)
     if backup is None:
         when = "" if until_ms is None else f" up to {utc_time(until_ms)}"
         raise NotFound(f"no backup{when} has the data of {title}", hint="meshswarm backup ls")
-    parts = {one.name: part for one in wanted if (part := part_for(backup, one))}
+    parts = {data.name: part for data in wanted if (part := part_for(backup, data))}
     row = restore_of(view, group, node_id, backup.id, parts)
     return with_goal(row, Goal(at_ms=until_ms or 0))
 
 
 def with_goal(row: Restore, goal: Goal | None) -> Restore:
     """Return the restore with this goal, if it has WAL to replay."""
-    return evolve(row, goal=goal) if any(one.recovery for one in row.parts) else row
+    return evolve(row, goal=goal) if any(part.recovery for part in row.parts) else row
 
 
 def _title_of(view: View, group: Sequence[Data]) -> str:
     services = sorted({_title(slot, spec, group) for slot, spec in _users(view, group)})
-    return listed(services or [one.name for one in group], most=3)
+    return listed(services or [data.name for data in group], most=3)
 
 
 def restore_of(
@@ -171,11 +175,13 @@ def restore_of(
 ) -> Restore:
     """Return the restore that fills the group from `parts`, which are keyed by target name."""
     dumps = filter(None, (dump_of(view, name) for name in parts if with_dumps))
-    users, names = _users(view, group), {one.name for one in group}
+    users, names = _users(view, group), {data.name for data in group}
     imports, trials, rebuilt = [], {}, set()
-    for dump in (one for one in dumps if one.restore):
+    for dump in (spec for spec in dumps if spec.restore):
         for slot, spec in [user for user in users if user[1].name == dump.service][:1]:
-            own = {name_for(one, spec.name, slot.rpartition(".")[2]) for one in dump.rebuilds}
+            own = {
+                name_for(rebuild, spec.name, slot.rpartition(".")[2]) for rebuild in dump.rebuilds
+            }
             if own <= names:  # otherwise the user has asked for the dump's volume alone
                 imports.append(Import(service=spec.name, command=dump.restore))
                 trials[spec.name] = slot
@@ -191,11 +197,11 @@ def restore_of(
         title=_title_of(view, group),
         backup=copy,
         node_id=node_id,
-        parts=tuple(evolve(one, name=name) for name, one in parts.items() if name not in rebuilt),
-        sources={name: one.name for name, one in parts.items() if name != one.name},
+        parts=tuple(evolve(part, name=name) for name, part in parts.items() if name not in rebuilt),
+        sources={name: part.name for name, part in parts.items() if name != part.name},
         empties=tuple(sorted(rebuilt)),
         folders={name: folder for name, folder in folders.items() if folder},
-        slots=tuple(sorted({slot for one in group for slot in one.slots})),
+        slots=tuple(sorted({slot for data in group for slot in data.slots})),
         trials=tuple(trials.values()),
         imports=tuple(imports),
     )
@@ -209,7 +215,7 @@ def _title(slot: str, spec: ServiceSpec, group: Sequence[Data]) -> str:
 
 def _with_empties(row: Restore, group: Sequence[Data]) -> Restore:
     """Let the data start empty that services need, and the backup does not have."""
-    missing = (one.name for one in group if one.services and one.name not in row.names)
+    missing = (data.name for data in group if data.services and data.name not in row.names)
     return evolve(row, empties=(*row.empties, *missing))
 
 
@@ -221,15 +227,15 @@ def _target(
     planned: Sequence[Restore],
 ) -> NodeId:
     """Return the fitting node with the least data. A host that took the old one's name is best."""
-    names, specs = {one.name for one in group}, _specs(view, group)
-    held = [(one.node_id, one.name) for one in data_in(view)]
+    names, specs = {data.name for data in group}, _specs(view, group)
+    held = [(data.node_id, data.name) for data in data_in(view)]
     held += [(row.node_id, name) for row in planned for name in row.names]
     unit = Unit(
-        tasks=tuple((one.name, one.task) for one in specs),
-        slots=frozenset((one.name, ANY_SLOT) for one in specs),
+        tasks=tuple((spec.name, spec.task) for spec in specs),
+        slots=frozenset((spec.name, ANY_SLOT) for spec in specs),
     )
     occupancy, reasons, fitting = Occupancy(PassState(view, view.clock_ms), unit), [], []
-    for node in (one for one in nodes if len(nodes) == 1 or not is_lost(view, one.id)):
+    for node in (node for node in nodes if len(nodes) == 1 or not is_lost(view, node.id)):
         against = [f"has its own {name}" for on, name in held if on == node.id and name in names]
         against += map(str, fit(unit, node, occupancy.of(node.id), WITHOUT_COMPANY))
         against += [] if node.id in image_nodes(view) else ["runs no containers now"]
@@ -255,16 +261,20 @@ def _target(
 
 def plan_drills(view: View) -> list[Restore]:
     """Return the drills that try the newest backup of each service, and read all other parts."""
-    present = [one for one in data_in(view) if one.node_id and not is_lost(view, one.node_id)]
+    present = [data for data in data_in(view) if data.node_id and not is_lost(view, data.node_id)]
     found = [
         _drill(view, group, group[0].node_id)
-        for group in groups_of(view, [one for one in present if one.services])
-        if group[0].node_id and newest_with(view, (one for one in group if not one.is_excluded))
+        for group in groups_of(view, [data for data in present if data.services])
+        if group[0].node_id and newest_with(view, (data for data in group if not data.is_excluded))
     ]
-    saved = (row for row in newest_first(view) if any(one.snapshot for one in row.parts))
+    saved = (row for row in newest_first(view) if any(part.snapshot for part in row.parts))
     backup, tried = next(saved, None), {part for row in found for part in row.parts}
-    rest = [one for one in (backup.parts if backup else ()) if one.snapshot and one not in tried]
-    nodes = image_nodes(view) or [one for one in sorted(view.nodes) if not is_lost(view, one)]
+    rest = [
+        part for part in (backup.parts if backup else ()) if part.snapshot and part not in tried
+    ]
+    nodes = image_nodes(view) or [
+        node_id for node_id in sorted(view.nodes) if not is_lost(view, node_id)
+    ]
     if backup is not None and rest and nodes:
         title, key = "the rest of the backup", _new_id(view, nodes[0], "")
         row = Restore(id=key, title=title, backup=backup.id, node_id=nodes[0], parts=tuple(rest))
@@ -284,10 +294,10 @@ def _drill(view: View, group: Sequence[Data], node_id: NodeId) -> Restore:
     slots = tuple(dict.fromkeys(own.get(name, f"{name}.1") for some in orders for name in some))
     if all(len(some) < 2 for some in orders):
         return evolve(alone, trials=slots)
-    more = [one for one in data_in(view) if one.services and {*one.slots} & {*slots}]
-    wider = [*group, *(one for one in more if one not in group)]
-    saved = [one for one in wider if not one.is_excluded]
-    is_plain = len({one.name for one in wider}) == len(wider) and all(x.node_id for x in saved)
+    more = [data for data in data_in(view) if data.services and {*data.slots} & {*slots}]
+    wider = [*group, *(data for data in more if data not in group)]
+    saved = [data for data in wider if not data.is_excluded]
+    is_plain = len({data.name for data in wider}) == len(wider) and all(x.node_id for x in saved)
     if not (is_plain and newest_with(view, saved)):
         return alone
     joint = _with_empties(_content(view, wider, node_id, None), wider)
@@ -296,7 +306,7 @@ def _drill(view: View, group: Sequence[Data], node_id: NodeId) -> Restore:
 
 def plan_images(view: View, backup: Backup) -> Restore | None:
     """Return the restore of the images in a backup; None if it has none."""
-    parts = tuple(one for one in backup.parts if one.kind is PartKind.IMAGES and one.snapshot)
+    parts = tuple(part for part in backup.parts if part.kind is PartKind.IMAGES and part.snapshot)
     if not parts:
         return None
     if not (nodes := image_nodes(view)):
@@ -307,7 +317,7 @@ def plan_images(view: View, backup: Backup) -> Restore | None:
 
 def _users(view: View, group: Sequence[Data]) -> list[tuple[str, ServiceSpec]]:
     """Return the slots that mount some of the data now, each with its spec."""
-    slots = {s for one in group for s in one.slots if s.rpartition(".")[0] in one.services}
+    slots = {s for data in group for s in data.slots if s.rpartition(".")[0] in data.services}
     specs = ((slot, spec_named(view, slot.rpartition(".")[0])) for slot in sorted(slots))
     return [(slot, spec) for slot, spec in specs if spec is not None]
 

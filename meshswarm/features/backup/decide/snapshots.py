@@ -73,7 +73,7 @@ class Listing:
         """Add a snapshot. Raises `Conflict` beyond `MAX_LISTED`."""
         self._by_id[snapshot.id] = snapshot
         if (new := snapshot.batch) and (old := self._current.setdefault(new.key, new)) is not new:
-            old, self._current[new.key] = sorted((old, new), key=lambda one: one.order)
+            old, self._current[new.key] = sorted((old, new), key=lambda batch: batch.order)
             if self._superseded:
                 self._superseded -= 1
             else:
@@ -130,11 +130,11 @@ def newest_state(
     one counts.
     """
 
-    def date(one: RepositorySnapshot) -> str:
-        return min(one.backup, one.saved or one.backup)
+    def date(snapshot: RepositorySnapshot) -> str:
+        return min(snapshot.backup, snapshot.saved or snapshot.backup)
 
-    early = (one for one in reversed(states) if until is None or date(one) <= until)
-    return max(early, key=lambda one: (one.backup == until, date(one)), default=None)
+    early = (state for state in reversed(states) if until is None or date(state) <= until)
+    return max(early, key=lambda snapshot: (snapshot.backup == until, date(snapshot)), default=None)
 
 
 def judged(view: View, backup: Backup, part: Part) -> Part:
@@ -143,7 +143,7 @@ def judged(view: View, backup: Backup, part: Part) -> Part:
     if backup.accepts_sizes or part.kind is not PartKind.DATA or not part.snapshot:
         return part
     earlier = (part_for(row, data_of(part)) for row in newest_first(view) if row.id != backup.id)
-    before = next((one.size_bytes for one in earlier if one and not one.has_shrunk), 0)
+    before = next((other.size_bytes for other in earlier if other and not other.has_shrunk), 0)
     is_clear = before >= SMALL_BYTES or not part.size_bytes
     if part.target:  # most other unnamed volumes hold temporary files
         spec = spec_named(view, part.slots[0].rpartition(".")[0])
@@ -170,25 +170,25 @@ def _staying(view: View, keep: Keep, timezone: str) -> set[str]:
     """Apply the rules to each volume's good backups, so that bad ones push none of them out."""
     rows = newest_first(view)
     series = [[row for row in rows if not row.failures], list(filter(_has_state, rows))]
-    slots = {key for key, one in view.held_volumes.items() if one.unnamed_of in view.services}
+    slots = {key for key, held in view.held_volumes.items() if held.unnamed_of in view.services}
     unnamed = {data_of(x) for row in rows for x in row.parts if x.target and x.slots[0] in slots}
-    for data in (one for one in (*data_in(view), *unnamed) if not one.is_excluded):
+    for data in (data for data in (*data_in(view), *unnamed) if not data.is_excluded):
         parts = ((row, part_for(row, data)) for row in rows)
         series.append([row for row, part in parts if part and not part.has_shrunk])
     in_use = {row.backup for row in restores_under_way(view)}
-    in_use |= {one.backup for row in view.volume_sets.values() for one in row.kept}
+    in_use |= {snapshot.backup for row in view.volume_sets.values() for snapshot in row.kept}
     in_use &= view.backups.keys()
     in_use |= {row.id for row in rows[:1]} | wal.anchors(view, keep.daily)
-    return in_use.union(*(kept(keep, timezone, one) for one in series))
+    return in_use.union(*(kept(keep, timezone, sample) for sample in series))
 
 
 def _has_state(backup: Backup) -> bool:
-    return any(one.kind is PartKind.STATE and one.snapshot for one in backup.parts)
+    return any(part.kind is PartKind.STATE and part.snapshot for part in backup.parts)
 
 
 def _left(view: View, listed: Sequence[RepositorySnapshot]) -> set[str]:
     """Return the backups without those that another machine has deleted as a whole."""
-    present, rows = {one.backup for one in listed}, newest_first(view)
+    present, rows = {snapshot.backup for snapshot in listed}, newest_first(view)
     return {row.id for row in rows if row.id in present or row is rows[0] or not _has_state(row)}
 
 
@@ -200,12 +200,16 @@ def _spare_wal(
     A backup that the cluster does not list may need any WAL up to its time. A further week stays,
     since clocks differ, and since the cluster that made the backup may still run.
     """
-    batches = [one.batch for one in listed if one.batch]
+    batches = [snapshot.batch for snapshot in listed if snapshot.batch]
     needed = wal.staying(view, keep.daily, staying, batches)
-    if times := [one.saved for one in listed if one.is_state and one.backup not in view.backups]:
+    if times := [
+        snapshot.saved
+        for snapshot in listed
+        if snapshot.is_state and snapshot.backup not in view.backups
+    ]:
         last_s = datetime.fromisoformat(max(times)).timestamp() if all(times) else math.inf
-        needed |= {one.id for one in wal.up_to(batches, 1_000 * last_s + 7 * wal.DAY_MS)}
-    return [one for one in listed if one.batch and one.id not in needed]
+        needed |= {batch.id for batch in wal.up_to(batches, 1_000 * last_s + 7 * wal.DAY_MS)}
+    return [snapshot for snapshot in listed if snapshot.batch and snapshot.id not in needed]
 
 
 def tidying(view: View, listed: Sequence[RepositorySnapshot]) -> Tidying:
@@ -213,25 +217,31 @@ def tidying(view: View, listed: Sequence[RepositorySnapshot]) -> Tidying:
     plan = find_plan(view)
     staying = _staying(view, plan.keep, plan.timezone) if plan.keep else _left(view, listed)
     used = {part.snapshot for key in staying for part in view.backups[key].parts} - {""}
-    short = {_short(one) for one in used}
+    short = {_short(name) for name in used}
     # A base of PostgreSQL serves later backups too, and may outlast its own.
     bases = {_short(x.snapshot) for row in view.backups.values() for x in row.parts if x.recovery}
-    series = [one for one in listed if one.series == plan.series]
-    own = [one for one in series if one.backup in view.backups or _short(one.id) in bases]
+    series = [snapshot for snapshot in listed if snapshot.series == plan.series]
+    own = [
+        snapshot
+        for snapshot in series
+        if snapshot.backup in view.backups or _short(snapshot.id) in bases
+    ]
     own += _spare_wal(view, plan.keep, staying, series) if plan.keep else ()
     # A restored cluster does not list the snapshot of the state from which it came.
-    spare = [one for one in own if not (one.is_state and one.backup in staying)]
-    present = {_short(one.id) for one in listed}
+    spare = [snapshot for snapshot in own if not (snapshot.is_state and snapshot.backup in staying)]
+    present = {_short(snapshot.id) for snapshot in listed}
     return Tidying(
         backups=tuple(sorted(set(view.backups) - staying)),
-        snapshots=tuple(one.id for one in spare if plan.keep and _short(one.id) not in short),
-        lost=tuple(sorted(one for one in used if _short(one) not in present)),
+        snapshots=tuple(
+            snapshot.id for snapshot in spare if plan.keep and _short(snapshot.id) not in short
+        ),
+        lost=tuple(sorted(name for name in used if _short(name) not in present)),
     )
 
 
 def clutter(listed: Sequence[RepositorySnapshot]) -> str:
     """Return a complaint if many batches of WAL are superseded; "" otherwise."""
-    batches = [one.batch for one in listed if one.batch]
+    batches = [snapshot.batch for snapshot in listed if snapshot.batch]
     if len(batches) - len(wal.current(batches)) <= MANY_SUPERSEDED:
         return ""
     return (
@@ -246,14 +256,16 @@ def achieved(view: View, work: Tidying, listed: Sequence[RepositorySnapshot]) ->
     A backup stays listed while one of its snapshots remains, so that the next tidying tries again.
     Its other snapshots count as lost.
     """
-    present = {_short(one.id) for one in listed}
+    present = {_short(snapshot.id) for snapshot in listed}
     wanted = set(work.snapshots)
-    stuck = {one.backup for one in listed if one.id in wanted}.intersection(work.backups)
+    stuck = {snapshot.backup for snapshot in listed if snapshot.id in wanted}.intersection(
+        work.backups
+    )
     named = {part.snapshot for key in stuck for part in view.backups[key].parts} - {""}
     return Tidying(
         backups=tuple(key for key in work.backups if key not in stuck),
-        snapshots=tuple(one for one in work.snapshots if _short(one) not in present),
-        lost=(*work.lost, *sorted(one for one in named if _short(one) not in present)),
+        snapshots=tuple(snapshot for snapshot in work.snapshots if _short(snapshot) not in present),
+        lost=(*work.lost, *sorted(name for name in named if _short(name) not in present)),
     )
 
 

@@ -45,7 +45,7 @@ def is_drilled(spec: ServiceSpec) -> bool:
     """Return whether a drill starts the service. By default, it must be able to run alone."""
     task = spec.task
     needs_host = powers_of(task) & {"devices", "privileged"} or task.devices
-    needs_socket = any(path_of(one).endswith(".sock") for one in task.mounts)
+    needs_socket = any(path_of(mount).endswith(".sock") for mount in task.mounts)
     is_alone = not (spec.depends_on or needs_host or needs_socket)
     ends = spec.mode.is_job or task.restart.condition is RestartCondition.NONE
     choice = spec.labels.get(DRILL)
@@ -61,13 +61,15 @@ def start_order(view: View, spec: ServiceSpec) -> list[str]:
         return [spec.name]
     order: list[str] = []
 
-    def add(one: ServiceSpec) -> bool:
+    def add(service: ServiceSpec) -> bool:
         lasting = (
-            x for x in one.depends_on if x.is_required and x.condition is not Condition.COMPLETED
+            x
+            for x in service.depends_on
+            if x.is_required and x.condition is not Condition.COMPLETED
         )
         needed = (spec_named(view, x.service) for x in lasting if x.service not in order)
-        can_run = is_drilled(evolve(one, depends_on=())) and all(x and add(x) for x in needed)
-        order.append(one.name)
+        can_run = is_drilled(evolve(service, depends_on=())) and all(x and add(x) for x in needed)
+        order.append(service.name)
         return can_run
 
     return order if add(spec) else []
@@ -78,7 +80,9 @@ def revision_at(view: View, name: str, at_ms: int) -> ServiceSpec | None:
     if (service := view.service_named(name)) is None:
         return None
     kept = view.revisions[service.id]
-    number = max((key for key, one in kept.items() if one.created_at_ms <= at_ms), default=0)
+    number = max(
+        (key for key, revision in kept.items() if revision.created_at_ms <= at_ms), default=0
+    )
     is_certain = number == service.revision or (number and number + 1 in kept)
     return evolve(service.spec, task=kept[number].task) if is_certain else None
 
@@ -91,7 +95,7 @@ def trial_spec(spec: ServiceSpec, slot: str, row: Restore) -> ServiceSpec:
         for part in row.parts
         if part.target and row.opening
     }
-    by_target = {one.target: one for one in mounts if one} | unnamed
+    by_target = {mount.target: mount for mount in mounts if mount} | unnamed
     task = evolve(
         spec.task,
         mounts=tuple(filter(None, by_target.values())),
@@ -135,12 +139,12 @@ def _for_release(trial: ServiceSpec, spec: ServiceSpec, row: Restore) -> Service
 
 def slot_in(row: Restore, service: str) -> str:
     """Return the slot of the service that the restore tries; "" if it tries none."""
-    return next((one for one in row.trials if one.rpartition(".")[0] == service), "")
+    return next((trial for trial in row.trials if trial.rpartition(".")[0] == service), "")
 
 
 def _network(spec: ServiceSpec, row: Restore) -> NetworkUse:
     names = {spec.name, spec.name.removeprefix(f"{spec.stack}_")}
-    aliases = tuple(sorted(names.union(*(one.aliases for one in spec.task.networks))))
+    aliases = tuple(sorted(names.union(*(use.aliases for use in spec.task.networks))))
     return NetworkUse(name=f"trial-{row.id}", aliases=aliases, internal=True)
 
 
@@ -181,7 +185,9 @@ def tasks_of(view: View, row: Restore, slot: str) -> list[Task]:
     """Return the tasks of a slot's trial, even if its service is removed."""
     name = trial_name(slot, row.id)
     if (service := view.service_named(name)) is not None:
-        return [view.tasks[one] for one in sorted(view.tasks_by_service.get(service.id, ()))]
+        return [
+            view.tasks[task_id] for task_id in sorted(view.tasks_by_service.get(service.id, ()))
+        ]
     return [task for task in view.tasks_on(row.node_id) if task.service_name == name]
 
 

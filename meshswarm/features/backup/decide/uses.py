@@ -56,12 +56,12 @@ class Choice:
     def copy_for(self, view: View, data: Sequence[Data]) -> Copy:
         """Return the copy from which this data comes."""
         choose = copy_until if self.replays else newest_copy
-        among = [one for one in self.copies if self.replays or one.origin is None]
+        among = [copy for copy in self.copies if self.replays or copy.origin is None]
         copy = self.copy or choose(view, among, data, self.until_ms)
         if not copy.base:
             return copy
         base = Copy(content=view.backups[copy.base], reason=copy.reason, goal=copy.goal)
-        return base.only([one.name for one in copy.content.parts])
+        return base.only([part.name for part in copy.content.parts])
 
 
 def plan_swaps(view: View, choice: Choice, into: str | None = None) -> list[Restore]:
@@ -71,9 +71,9 @@ def plan_swaps(view: View, choice: Choice, into: str | None = None) -> list[Rest
     rows: list[Restore] = []
     for group in restores.groups_of(view, list(pairs)):
         assert group[0].node_id is not None, "shared data is never restored"
-        given = {one.name: pairs.get(one, [one]) for one in group}
-        data = [one for some in given.values() for one in some]
-        if choice.copy is None and all(one.is_excluded for one in data):
+        given = {data.name: pairs.get(data, [data]) for data in group}
+        data = [data for some in given.values() for data in some]
+        if choice.copy is None and all(other.is_excluded for other in data):
             continue
         if row := _restore(
             view, choice.copy_for(view, data), group, group[0].node_id, given, paths
@@ -98,9 +98,9 @@ def plan_swaps(view: View, choice: Choice, into: str | None = None) -> list[Rest
 def _refuse_emptied(choice: Choice, row: Restore, placed: Restore, group: Sequence[Data]) -> None:
     """Refuse a restore away from a lost node if it would empty data that may exist elsewhere."""
     emptied = set(placed.names) - set(row.names) if choice.copy else ()
-    for data in (one for one in group if one.name in emptied and not one.is_excluded):
+    for data in (data for data in group if data.name in emptied and not data.is_excluded):
         way = "restore each volume: meshswarm volume restore VOLUME FILE --node NODE"
-        if any(part_for(one.content, data) for one in choice.copies if one.kind == BACKUP):
+        if any(part_for(copy.content, data) for copy in choice.copies if copy.kind == BACKUP):
             way = f"first bring all data back: meshswarm backup restore {quote(data.name)}"
         elif row.origin is None:
             continue
@@ -130,15 +130,17 @@ def _restore(
     """
     parts: dict[str, Part] = {}
     for name, some in given.items():
-        saved = (part_for(copy.content, one) for one in some if copy.origin or not one.is_excluded)
+        saved = (
+            part_for(copy.content, data) for data in some if copy.origin or not data.is_excluded
+        )
         if part := next(filter(None, saved), None):
             parts[name] = part
     if not parts:
         return None
     for name, held in copy.paths.items():
-        if not all(any(is_within(one, x) for x in held) for one in paths.get(name, ())):
+        if not all(any(is_within(path, x) for x in held) for path in paths.get(name, ())):
             raise Conflict(f"{copy.name} has only {listed(held, most=5)} of {name}", hint=_LIST)
-    for data in (one for some in given.values() for one in some if copy.origin is None):
+    for data in (data for some in given.values() for data in some if copy.origin is None):
         for folder, path in product(data.skipped, paths.get(data.name, ())):
             if is_within(path, folder):
                 raise Conflict(f"{data.name}/{folder} is excluded from backups", hint=_LIST)
@@ -160,44 +162,44 @@ def _mounts(view: View, data: Data) -> Iterator[tuple[ServiceSpec, str, Mount]]:
     for slot in data.slots:
         service, _, number = slot.rpartition(".")
         if (spec := spec_named(view, service)) is not None:
-            own = [one for one in spec.task.mounts if data_name(one, slot) == data.name]
+            own = [mount for mount in spec.task.mounts if data_name(mount, slot) == data.name]
             own = [Mount(kind=MountKind.VOLUME, target=data.target)] if data.target else own
-            yield from ((spec, number, one) for one in own)
+            yield from ((spec, number, mount) for mount in own)
 
 
 def _in_place(view: View, choice: Choice, sources: Sequence[Data]) -> dict[Data, list[Data]]:
     """Map live data to its sources: itself, then any earlier unnamed volume at its path."""
-    unnamed = [one for one in sources if one.target]
-    if unnamed and not any(one.services for one in sources):
+    unnamed = [source for source in sources if source.target]
+    if unnamed and not any(source.services for source in sources):
         raise Conflict(
             f"{unnamed[0].target} is an unnamed volume, which is not restored in place",
             hint="mount a named volume there, run `meshswarm up -d`, and restore the service "
             "again; `backup open`, --into and --to work without that",
         )
-    if not any(one.node_id or one.services for one in sources):
+    if not any(source.node_id or source.services for source in sources):
         raise NotFound(
             f"a backup has the data of {choice.name}, but no service uses that data now",
             hint="start the service once with `meshswarm up -d`, and then restore it",
         )
     found = {}
-    is_used = any(one.services for one in sources)
+    is_used = any(source.services for source in sources)
     living = restores.data_named(view, choice.name) if is_used else sources
-    for one in (x for x in living if x in sources and x.node_id):
-        places = {(f"{spec.name}.{slot}", x.target) for spec, slot, x in _mounts(view, one)}
-        found[one] = [one, *(x for x in unnamed if (x.slots[0], x.target) in places)]
+    for data in (x for x in living if x in sources and x.node_id):
+        places = {(f"{spec.name}.{slot}", x.target) for spec, slot, x in _mounts(view, data)}
+        found[data] = [data, *(x for x in unnamed if (x.slots[0], x.target) in places)]
     return found
 
 
 def _into(view: View, choice: Choice, sources: Sequence[Data], into: str) -> dict[Data, list[Data]]:
     """Map each volume or path of `into` to the source data that has the same role."""
     targets = _targets(view, choice, sources, into)
-    roles = {one: _roles(view, one) for one in (*sources, *targets)}
+    roles = {data: _roles(view, data) for data in (*sources, *targets)}
     found: dict[Data, list[Data]] = {}
     for kind in range(2 if into in view.stacks else 3):
-        left = [one for one in sources if not any(one in some for some in found.values())]
-        for target in (one for one in targets if one not in found):
-            fitting = [one for one in left if roles[one][kind] & roles[target][kind]]
-            if len([one for one in fitting if one.services] or fitting) == 1:
+        left = [data for data in sources if not any(data in some for some in found.values())]
+        for target in (data for data in targets if data not in found):
+            fitting = [data for data in left if roles[data][kind] & roles[target][kind]]
+            if len([data for data in fitting if data.services] or fitting) == 1:
                 found[target] = fitting
     if not found and len(targets) == len(sources) == 1 and into not in view.stacks:
         found = {targets[0]: list(sources)}
@@ -218,9 +220,9 @@ def _roles(view: View, data: Data) -> list[set[object]]:
     stack = next((spec.stack for spec, _, _ in mounts), None) or data.name.partition("_")[0]
     numbers = {slot.rpartition(".")[2] for slot in data.slots} or {"1"}
     return [
-        {(spec.name.removeprefix(f"{stack}_"), slot, one.target) for spec, slot, one in mounts},
+        {(spec.name.removeprefix(f"{stack}_"), slot, mount.target) for spec, slot, mount in mounts},
         {(data.name.removeprefix(f"{stack}_"), slot) for slot in numbers},
-        {(slot, one.target) for _, slot, one in mounts},
+        {(slot, mount.target) for _, slot, mount in mounts},
     ]
 
 
@@ -230,7 +232,7 @@ def _targets(view: View, choice: Choice, sources: Sequence[Data], into: str) -> 
         return restores.data_named(view, into)
     except NotFound as error:
         is_service = into in view.service_ids or into in view.stacks
-        if is_service or [one.name for one in sources] != [choice.name]:
+        if is_service or [data.name for data in sources] != [choice.name]:
             way = f"deploy it first; for a new volume, name one of {_names(sources)} as the source"
             raise NotFound(error.message, details=error.details, hint=way) from None
     if not VOLUME_NAME.fullmatch(into):
@@ -244,11 +246,11 @@ def _targets(view: View, choice: Choice, sources: Sequence[Data], into: str) -> 
 def _refuse_shared(view: View, target: Data, choice: Choice, into: str) -> None:
     """Refuse data that the source or another stack uses too, since `--into` must not touch them."""
     place = _place(view, target)
-    places = {one: _place(view, one) for one in data_in(view) if one.node_id == target.node_id}
-    near = [one for one, its in places.items() if is_within(its, place) or is_within(place, its)]
-    specs = [spec for one in near for spec, _, _ in _mounts(view, one)]
+    places = {data: _place(view, data) for data in data_in(view) if data.node_id == target.node_id}
+    near = [data for data, its in places.items() if is_within(its, place) or is_within(place, its)]
+    specs = [spec for data in near for spec, _, _ in _mounts(view, data)]
     is_of_several = len({spec.stack for spec in specs}) > 1 and target.name != into
-    if is_of_several or any(one in choice.sources for one in near):
+    if is_of_several or any(data in choice.sources for data in near):
         users = listed(sorted({spec.name for spec in specs}) or [choice.name])
         raise Conflict(
             f"{place} is the live data of {users}, which --into never replaces",
@@ -263,7 +265,7 @@ def _place(view: View, data: Data) -> str:
 
 
 def _names(data: Sequence[Data]) -> str:
-    return listed(sorted({one.name for one in data}), most=5)
+    return listed(sorted({other.name for other in data}), most=5)
 
 
 def with_paths(view: View, choice: Choice) -> tuple[Sequence[Data], Paths]:
@@ -283,29 +285,29 @@ def with_paths(view: View, choice: Choice) -> tuple[Sequence[Data], Paths]:
         name: tuple(sorted(x for x in own if not any(below(other, [x]) for other in own)))
         for name, own in found.items()
     }
-    return [one for one in choice.sources if one.name in paths], paths
+    return [data for data in choice.sources if data.name in paths], paths
 
 
 def _places_of(view: View, choice: Choice, path: str) -> set[tuple[str, str]]:
     """Resolve a path in the container or in the only volume to pairs of volume and inner path."""
-    mounts = [(one, spec, x) for one in choice.sources for spec, _, x in _mounts(view, one)]
-    names = {one.name for one in choice.sources}
+    mounts = [(data, spec, x) for data in choice.sources for spec, _, x in _mounts(view, data)]
+    names = {data.name for data in choice.sources}
     if not is_path(path) and len(names) == 1:
         return {(names.pop(), path)}
-    around = [one for one in mounts if is_within(path, one[2].target)]
-    around = [one for one in around if one[1].name == choice.name] or around
-    around = [one for one in around if one[2].target == max(x.target for _, _, x in around)]
-    if not around or len({one.name for one, _, _ in around if not one.target}) > 1:
+    around = [mount for mount in mounts if is_within(path, mount[2].target)]
+    around = [near for near in around if near[1].name == choice.name] or around
+    around = [near for near in around if near[2].target == max(x.target for _, _, x in around)]
+    if not around or len({data.name for data, _, _ in around if not data.target}) > 1:
         raise Invalid(
             f"{path!r:.100} is not inside exactly one volume of {choice.name}",
             details=sorted(
-                {f"{spec.name} has {one.name} at {x.target}" for one, spec, x in mounts}
+                {f"{spec.name} has {data.name} at {x.target}" for data, spec, x in mounts}
             ),
             hint="give the path in the container; or name a volume, and a path relative to it",
         )
     return {
-        (one.name, "/".join(filter(None, (x.subpath, *below(x.target, [path])))))
-        for one, _, x in around
+        (data.name, "/".join(filter(None, (x.subpath, *below(x.target, [path])))))
+        for data, _, x in around
     }
 
 
@@ -316,20 +318,20 @@ def plan_export(view: View, choice: Choice) -> Restore:
     """Return the opening from which a client reads one volume."""
     sources, paths = with_paths(view, choice)
     copy = choice.copy_for(view, sources)
-    saved = [one for one in sources if part_for(copy.content, one)]
+    saved = [data for data in sources if part_for(copy.content, data)]
     if len(saved) > 1:
         raise Invalid(
             f"a tar file holds one volume, but {choice.name} has {len(saved)}: {_names(saved)}",
             hint="name one volume, or one replica as SERVICE.SLOT",
         )
-    bare = [evolve(one, services=()) for one in saved]  # so that no dump is imported
+    bare = [evolve(data, services=()) for data in saved]  # so that no dump is imported
     return _opening(view, choice, copy, bare, paths)
 
 
 def plan_open(view: View, choice: Choice, *, is_idle: bool = False) -> Restore:
     """Return the opening that runs one replica of a service on the copy."""
     slot = _slot_of(view, choice)
-    sources = [one for one in choice.sources if slot in one.slots]
+    sources = [data for data in choice.sources if slot in data.slots]
     copy, spec = choice.copy_for(view, sources), spec_named(view, slot.rpartition(".")[0])
     if spec is None and copy.origin is not None:
         raise Conflict(
@@ -339,42 +341,42 @@ def plan_open(view: View, choice: Choice, *, is_idle: bool = False) -> Restore:
         )
     is_idle |= bool(copy.paths) or (spec is not None and len(start_order(view, spec)) != 1)
     own = () if is_idle or spec is None else (spec.name,)
-    group = [evolve(one, services=own if one.services else (), slots=(slot,)) for one in sources]
+    group = [evolve(data, services=own if data.services else (), slots=(slot,)) for data in sources]
     row = _opening(view, choice, copy, group, {})
     opening = evolve(row.opening or Opening(), is_idle=is_idle)
     return evolve(row, title=slot.rpartition(".")[0], trials=(slot,), opening=opening)
 
 
 def _slot_of(view: View, choice: Choice) -> str:
-    slots = sorted({slot for one in choice.sources for slot in one.slots})
-    if named := [one for one in slots if choice.name in (one, one.rpartition(".")[0])]:
+    slots = sorted({slot for data in choice.sources for slot in data.slots})
+    if named := [slot for slot in slots if choice.name in (slot, slot.rpartition(".")[0])]:
         return named[0]
-    services = sorted({one.rpartition(".")[0] for one in slots})
-    services = [one for one in services if one in view.service_ids] or services
+    services = sorted({slot.rpartition(".")[0] for slot in slots})
+    services = [service for service in services if service in view.service_ids] or services
     if len(services) != 1:
         raise Invalid(
             f"{listed(services) or 'no services'} use the data of {choice.name}",
             hint="name one service; or get the files: meshswarm backup restore VOLUME --to FILE",
         )
-    return next(one for one in slots if one.rpartition(".")[0] == services[0])
+    return next(slot for slot in slots if slot.rpartition(".")[0] == services[0])
 
 
 def _opening(view: View, choice: Choice, copy: Copy, data: Sequence[Data], paths: Paths) -> Restore:
-    given = {one.name: [evolve(one, is_excluded=False)] for one in data}
+    given = {other.name: [evolve(other, is_excluded=False)] for other in data}
     row = _restore(view, copy, data, _node_for(view, choice, copy, data), given, paths)
     if row is None:
         raise _lacks(choice)
     name = min(services_of(data[0]), default=data[0].name)
     stack = spec.stack if (spec := spec_named(view, name)) else None
-    folders = {one: one for one in row.names if is_path(one)}
+    folders = {name: name for name in row.names if is_path(name)}
     return evolve(row, folders=folders, opening=Opening(stack=stack or Owners(view).by_name(name)))
 
 
 def _node_for(view: View, choice: Choice, copy: Copy, data: Sequence[Data]) -> NodeId:
     """Return the node that stages a copy. Prefer the copy's node, then the live data's node."""
-    nodes = (view.nodes[one] for one in image_nodes(view))
+    nodes = (view.nodes[node_id] for node_id in image_nodes(view))
     able = [x.id for x in nodes if x.availability is Availability.ACTIVE and not x.is_unhealthy]
-    best = [copy.origin and copy.origin.node_id, *(one.node_id for one in data), *able]
+    best = [copy.origin and copy.origin.node_id, *(other.node_id for other in data), *able]
     for node_id in [choice.node.id] if choice.node else best:
         if node_id is not None and node_id in able:
             return node_id

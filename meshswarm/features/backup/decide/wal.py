@@ -70,35 +70,37 @@ def batch_of(snapshot_id: str, tags: Mapping[str, str]) -> Batch | None:
 
 def current(batches: Iterable[Batch]) -> list[Batch]:
     """Return the batches that are not superseded, in the order of their WAL."""
-    return list({one.key: one for one in sorted(batches, key=lambda one: one.order)}.values())
+    return list(
+        {batch.key: batch for batch in sorted(batches, key=lambda batch: batch.order)}.values()
+    )
 
 
 def up_to(batches: Iterable[Batch], at_ms: float) -> Iterator[Batch]:
     """Yield the batches with the WAL of each line up to this time."""
     reached = set[str]()
-    for one in current(batches):
-        if one.line not in reached:
-            yield one
-            if one.until_ms > at_ms:
-                reached.add(one.line)
+    for batch in current(batches):
+        if batch.line not in reached:
+            yield batch
+            if batch.until_ms > at_ms:
+                reached.add(batch.line)
 
 
 def chain_of(recovery: Recovery, batches: Iterable[Batch]) -> Iterator[Batch]:
     """Yield the batches that follow the base, up to the first gap."""
     reached = recovery.start
-    for one in current(x for x in batches if x.line == recovery.line and x.end > recovery.start):
-        if one.start > reached:
+    for batch in current(x for x in batches if x.line == recovery.line and x.end > recovery.start):
+        if batch.start > reached:
             return
-        reached = max(reached, one.end)
-        yield one
+        reached = max(reached, batch.end)
+        yield batch
 
 
 def needed_for(recovery: Recovery, goal: Goal, batches: Sequence[Batch]) -> list[Batch]:
     """Return the batches that lead from the base to the goal. Raises if they do not reach it."""
     chain = list(chain_of(recovery, batches))
-    for number, one in enumerate(chain, 1):
-        is_there = one.end >= goal.position if goal.position else one.until_ms >= goal.at_ms > 0
-        if is_there and one.end >= recovery.position:
+    for number, batch in enumerate(chain, 1):
+        is_there = batch.end >= goal.position if goal.position else batch.until_ms >= goal.at_ms > 0
+        if is_there and batch.end >= recovery.position:
             return chain[:number]
     if not chain or chain[-1].end < recovery.position:
         raise Corrupt("the repository lacks a part of this backup's WAL")
@@ -119,7 +121,7 @@ def can_share(earlier: Part, server: Server, archive: Archive, batches: Sequence
     if base is None or (base.line, base.server) != (archive.line, server):
         return False
     is_short = archive.position - base.start < max(earlier.size_bytes, LEAST_WAL_BYTES)
-    is_whole = any(one.end >= archive.position for one in chain_of(base, batches))
+    is_whole = any(batch.end >= archive.position for batch in chain_of(base, batches))
     return is_short and is_whole and archive.until_ms < base.based_ms + BASE_MS
 
 
@@ -130,7 +132,7 @@ def archived_groups(view: View) -> list[VolumeGroup]:
         service = view.service_named(row.stream.service)
         if service is None:  # the WAL up to its removal is still sent
             return bool(row.stream.archive.line)
-        return not any(can_mean(one, row.names[0]) for one in excluded_by(service.spec))
+        return not any(can_mean(excluded, row.names[0]) for excluded in excluded_by(service.spec))
 
     rows = sorted_groups(view) if is_archiving(view) else ()
     return [row for row in rows if row.policy.streams and row.names and is_wanted(row)]
@@ -140,8 +142,8 @@ def lacks_base(view: View, row: VolumeGroup) -> bool:
     """Return whether the group's WAL is archived, but its newest backup cannot use it."""
     archive = row.stream.archive
     runs = archive.line and not archive.failure and tasks_using(view, row.primary, row.names)
-    parts = (x for one in newest_first(view) for x in one.parts if x.name in row.names)
-    newest = next((one.recovery for one in parts if one.snapshot), None)
+    parts = (x for backup in newest_first(view) for x in backup.parts if x.name in row.names)
+    newest = next((part.recovery for part in parts if part.snapshot), None)
     return bool(runs) and (newest is None or newest.line != archive.line)
 
 
@@ -154,7 +156,7 @@ def anchors(view: View, days: int) -> set[str]:
     first, before = dict[str, str](), dict[str, str]()
     for row in rows:
         is_recent = row.started_at_ms > rows[0].started_at_ms - days * DAY_MS
-        for part in (one for one in row.parts if one.snapshot):
+        for part in (part for part in row.parts if part.snapshot):
             if part.recovery and is_recent:
                 first[part.recovery.line] = row.id
             elif part.recovery and (part.name in present or part.recovery.line in first):
@@ -165,15 +167,15 @@ def anchors(view: View, days: int) -> set[str]:
 def staying(view: View, days: int, backups: Collection[str], batches: Sequence[Batch]) -> set[str]:
     """Return the batches for these backups, for kept snapshots, and for the last `days`."""
     rows = [row for row in newest_first(view) if row.id in backups]
-    kept = [one for row in view.volume_sets.values() for one in row.kept]
+    kept = [snapshot for row in view.volume_sets.values() for snapshot in row.kept]
     living = {row.stream.archive.line for row in view.volume_sets.values()}
     batches, found, starts = current(batches), set[str](), anchors(view, days)
     for row in rows:
         is_recent = row.id in starts or row.started_at_ms > rows[0].started_at_ms - days * DAY_MS
-        positions = [one.position for one in kept if one.backup == row.id]
+        positions = [snapshot.position for snapshot in kept if snapshot.backup == row.id]
         for base in filter(None, (part.recovery for part in row.parts if part.snapshot)):
             end = math.inf if is_recent or base.line in living else max([base.position, *positions])
             living.discard(base.line)
-            own = (one for one in batches if one.line == base.line)
-            found.update(one.id for one in own if one.end > base.start and one.start <= end)
-    return found | {one.id for one in batches if one.line in living}
+            own = (batch for batch in batches if batch.line == base.line)
+            found.update(batch.id for batch in own if batch.end > base.start and batch.start <= end)
+    return found | {batch.id for batch in batches if batch.line in living}

@@ -123,16 +123,16 @@ class _Run:
 
     def _has(self, part: Part) -> bool:
         row = self._session.view.backups.get(self._backup.id, self._backup)
-        return any(one.key == part.key for one in row.parts)
+        return any(other.key == part.key for other in row.parts)
 
     async def _missing(self) -> dict[NodeId | None, list[list[Data]]]:
         found: dict[NodeId | None, list[list[Data]]] = {}
         view = self._session.view
         for group in await asyncio.to_thread(orders.to_save, view):
-            if left := [one for one in group if not self._has(orders.part_of(one))]:
+            if left := [data for data in group if not self._has(orders.part_of(data))]:
                 # The volumes of a group must come from one snapshot, also after an interruption.
                 volume_groups = {
-                    key for one in left for key in orders.volume_groups_with(view, one)
+                    key for data in left for key in orders.volume_groups_with(view, data)
                 }
                 left = [
                     x
@@ -144,7 +144,7 @@ class _Run:
 
     def _images(self) -> tuple[str, ...]:
         is_done = self._has(_part(PartKind.IMAGES))
-        return () if is_done else tuple(one.digest for one in irreplaceable(self._session.view))
+        return () if is_done else tuple(image.digest for image in irreplaceable(self._session.view))
 
     async def _save_groups(self, groups: Sequence[Sequence[Data]]) -> None:
         for group in groups:
@@ -178,11 +178,11 @@ class _Run:
     async def _fail(self, parts: Sequence[Part], error: MeshswarmError) -> None:
         if self._is_last_attempt or not isinstance(error, Unavailable):
             self._unnamed.pop(tuple(parts), None)
-            await self._record([evolve(one, failure=error.sentence) for one in parts])
+            await self._record([evolve(part, failure=error.sentence) for part in parts])
 
     async def _record(self, parts: Sequence[Part]) -> None:
         try:
-            for part in (judged(self._session.view, self._backup, one) for one in parts):
+            for part in (judged(self._session.view, self._backup, part) for part in parts):
                 await self._session.propose(RecordPart(backup=self._backup.id, part=part))
         except MeshswarmError as error:  # `save` raises it once all nodes have ended
             self._refusal = error

@@ -29,7 +29,7 @@ async def spec_for(session: Session, row: Restore, name: str) -> tuple[ServiceSp
         saved, why = None, f"the saved state cannot be read ({error.message})"
     if saved and row.opening.stack in ("", saved.spec.stack or row.opening.stack):
         images = (view.images.get(digest) for digest in saved.digests)
-        if all(one and not one.is_discarded for one in images):
+        if all(image and not image.is_discarded for image in images):
             return await _with_files(session, row, saved), ""
         why = "the cluster no longer has the build of that time"
     if (present := spec_named(view, name)) is None:
@@ -63,6 +63,6 @@ async def remove_files(session: Session, row: Restore) -> None:
     """Remove the configs and secrets that were stored for the restore's trial."""
     view = session.view
     for rows, removal in ((view.configs, RemoveConfig), (view.secrets, RemoveSecret)):
-        own = [one for one in rows if one.startswith(trial_files(row))]
-        for name in (one for one in own if rows[one].labels.get(TRIAL) == row.id):
+        own = [other for other in rows if other.startswith(trial_files(row))]
+        for name in (address for address in own if rows[address].labels.get(TRIAL) == row.id):
             await session.propose(removal(name=name))

@@ -81,8 +81,8 @@ class BackupKeeper:
             due[_title_of(command)] = partial(session.propose, command)
         if (plan := plan_of(view)) is None:
             return due
-        for one in archived_groups(view):
-            due[f"the archive of {one.id}"] = partial(keep_shipping, session, one.id)
+        for group in archived_groups(view):
+            due[f"the archive of {group.id}"] = partial(keep_shipping, session, group.id)
         if (backup := backup_under_way(view)) is not None:
             due[f"backup {backup.id}"] = partial(back_up, session, backup)
         elif (at_ms := next_backup_ms(view, plan)) is not None and at_ms <= now_ms:

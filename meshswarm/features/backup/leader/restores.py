@@ -107,10 +107,10 @@ async def _prepare(session: Session, row: Restore) -> None:
     if row.origin is None and not row.is_blank:
         async with session.pruning:
             order = evolve(order, repository=session.credentials.repository)
-        lines = {one.recovery.line for one in row.parts if one.recovery}
-        for one in archived_groups(session.view):
-            if one.stream.archive.line in lines or (row.swaps and one.names[0] in row.names):
-                await ship(session, one, is_forced=True)
+        lines = {part.recovery.line for part in row.parts if part.recovery}
+        for group in archived_groups(session.view):
+            if group.stream.archive.line in lines or (row.swaps and group.names[0] in row.names):
+                await ship(session, group, is_forced=True)
         specs = filter(None, (spec_named(session.view, x.rpartition(".")[0]) for x in row.slots))
         images = (images_needed(x.task)[0] for x in specs if database_of(x.task) == POSTGRES)
         order = evolve(order, image=next(images, None) if lines else None)
@@ -121,8 +121,8 @@ async def _prepare(session: Session, row: Restore) -> None:
     if row.opening is not None:
         await (_rehearse(session, row, row.rehearsal) if row.rehearsal else _open(session, row))
         return
-    importing = set() if row.is_joint else {one.service for one in row.imports}
-    for slot in sorted(row.trials, key=lambda one: one.rpartition(".")[0] not in importing):
+    importing = set() if row.is_joint else {dump.service for dump in row.imports}
+    for slot in sorted(row.trials, key=lambda trial: trial.rpartition(".")[0] not in importing):
         if (spec := spec_named(session.view, service := slot.rpartition(".")[0])) is None:
             raise Conflict(f"{service} was removed meanwhile")
         await _try(session, row, slot, spec)
@@ -141,7 +141,10 @@ async def _open(session: Session, row: Restore) -> None:
 async def _rehearse(session: Session, row: Restore, release: Rehearsal) -> None:
     """Run the release until a service fails. The trials stay, since the client reads logs."""
     uses = [
-        x for one in release.specs for x in one.task.files if x.source.startswith(trial_files(row))
+        x
+        for service in release.specs
+        for x in service.task.files
+        if x.source.startswith(trial_files(row))
     ]
     await session.until(lambda view: all(view.file(x.kind, x.source) for x in uses))
     results: dict[str, TrialResult] = {}
@@ -155,9 +158,9 @@ async def _rehearse(session: Session, row: Restore, release: Rehearsal) -> None:
                     plays = [group.create_task(_play(session, row, x), name="trial") for x in stage]
             except* MeshswarmError as errors:
                 raise errors.exceptions[0] from None
-            results |= {one.result().service: one.result() for one in plays}
+            results |= {play.result().service: play.result() for play in plays}
             stage = to_repeat(release, stage, results)
-        if any(one.failure for one in results.values()):
+        if any(result.failure for result in results.values()):
             break
     else:  # a later service may have made an earlier one fail
         for spec in release.specs:
@@ -193,7 +196,7 @@ async def _started(session: Session, row: Restore, slot: str) -> None:
 
     def has_started(view: View) -> bool:
         _check_node(view, row)
-        return any(one.status.state >= TaskState.RUNNING for one in tasks_of(view, row, slot))
+        return any(task.status.state >= TaskState.RUNNING for task in tasks_of(view, row, slot))
 
     try:
         async with asyncio.timeout(PLACING_S):
@@ -201,7 +204,7 @@ async def _started(session: Session, row: Restore, slot: str) -> None:
         async with asyncio.timeout(START_S):
             await session.until(has_started)
     except TimeoutError:
-        why = [one.status.message for one in tasks_of(session.view, row, slot)]
+        why = [task.status.message for task in tasks_of(session.view, row, slot)]
         raise Conflict(": ".join(filter(None, (f"{slot} cannot start", *why)))) from None
 
 
@@ -217,7 +220,7 @@ async def _try(session: Session, row: Restore, slot: str, spec: ServiceSpec) -> 
 async def _settle(session: Session, row: Restore, slot: str, spec: ServiceSpec, task: Task) -> None:
     """Give a healthy trial the time to fail, and let it import its dump."""
     is_checked = task.status.health is not Health.NONE
-    commands = [one.command for one in row.imports if one.service == spec.name]
+    commands = [dump.command for dump in row.imports if dump.service == spec.name]
     if row.opening is None or row.rehearsal or commands:
         await asyncio.sleep(SETTLE_S if is_checked else UNCHECKED_S)
     if row.opening and not (is_checked or row.opening.is_idle):
@@ -261,7 +264,7 @@ async def _healthy(
         async with asyncio.timeout(patience_s):
             return await session.until(found)
     except TimeoutError:
-        why = [one.status.message for one in tasks_of(session.view, row, slot)]
+        why = [task.status.message for task in tasks_of(session.view, row, slot)]
         said = "has not completed" if must_end else "was not healthy"
         late = f"{slot} {said} on the restored data within {seconds(patience_s)}"
         raise Conflict(": ".join(filter(None, (late, *why)))) from None

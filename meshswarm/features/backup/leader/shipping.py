@@ -53,7 +53,7 @@ async def keep_shipping(session: Session, group_id: str) -> None:
     tried, again_s, is_owed = "", 0.0, False
     while (row := session.view.volume_sets.get(group_id)) is not None and row.names:
         # A new standby lacks the earlier WAL, and a snapshot is safe only once it is archived.
-        present = (row.revision, row.stream.sync, [one.position for one in row.kept])
+        present = (row.revision, row.stream.sync, [snapshot.position for snapshot in row.kept])
         if clock() >= due_s or state != present:
             state, began_s, is_owed = present, clock(), is_owed or state != present
             has_worked = await ship(session, row, is_forced=is_owed)

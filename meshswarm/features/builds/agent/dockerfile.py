@@ -49,7 +49,9 @@ class _Stages:
                 for name in (str(len(self.sources) - 1), *words[2:3]):
                     self.numbers[name.lower()] = len(self.sources) - 1
             elif keyword in ("COPY", "RUN") and self.sources:
-                self.sources[-1] += [_Source(one, one, offset) for one in _FROM.findall(flags)]
+                self.sources[-1] += [
+                    _Source(image, image, offset) for image in _FROM.findall(flags)
+                ]
 
     def number_of(self, source: _Source) -> int | None:
         """Return the stage that a source names; None if it names an image."""
@@ -69,15 +71,19 @@ def images_in(text: str, args: Mapping[str, str], target: str = "") -> tuple[str
                 found.append(source.name)
             elif stage not in needed:
                 needed.append(stage)
-    return tuple(one for one in dict.fromkeys(found) if _IMAGE.fullmatch(one) and one != "scratch")
+    return tuple(
+        item for item in dict.fromkeys(found) if _IMAGE.fullmatch(item) and item != "scratch"
+    )
 
 
 def plain_images(text: str, args: Mapping[str, str]) -> set[str]:
     """Return the `familiar` names of the images that no `FROM` uses with a platform of its own."""
     stages = _Stages(text, args)
-    used = [one for stage in stages.sources for one in stage if stages.number_of(one) is None]
-    named = {familiar(one.name) for one in used if _IMAGE.fullmatch(one.name)}
-    return named - {familiar(one.name) for one in used if one.has_platform}
+    used = [
+        source for stage in stages.sources for source in stage if stages.number_of(source) is None
+    ]
+    named = {familiar(source.name) for source in used if _IMAGE.fullmatch(source.name)}
+    return named - {familiar(source.name) for source in used if source.has_platform}
 
 
 def copied_by(text: str) -> list[str]:
@@ -88,29 +94,31 @@ def copied_by(text: str) -> list[str]:
     found: list[str] = []
     for _, keyword, flags, rest in _instructions(text):
         if keyword in ("COPY", "ADD") and not _FROM.search(flags):
-            found += [one for one in _words(rest)[:-1] if not one.startswith("<<")]
+            found += [word for word in _words(rest)[:-1] if not word.startswith("<<")]
         elif keyword == "RUN":
             for mount in re.findall(r"--mount=(\S+)", flags.replace('"', "")):
                 given = dict(part.partition("=")[::2] for part in mount.split(","))
                 if given.get("type", "bind") == "bind" and "from" not in given:
                     found.append(given.get("source") or given.get("src") or ".")
-    is_unsure = any(re.search(r"""[$\\'"\[!#]""", one) for one in found)
+    is_unsure = any(re.search(r"""[$\\'"\[!#]""", path) for path in found)
     return (
-        ["."] if is_unsure else [posixpath.normpath(f"/{one}").lstrip("/") or "." for one in found]
+        ["."]
+        if is_unsure
+        else [posixpath.normpath(f"/{path}").lstrip("/") or "." for path in found]
     )
 
 
 def _words(rest: str) -> list[str]:
     with suppress(ValueError):  # not the JSON form
         if rest.startswith("["):
-            return [str(one) for one in json.loads(rest)]
+            return [str(load) for load in json.loads(rest)]
     return rest.split()
 
 
 def renamed(text: str, args: Mapping[str, str], names: Mapping[str, str]) -> str:
     """Return the Dockerfile with other names for images. The keys of `names` are `familiar`."""
     stages = _Stages(text, args)
-    for source in reversed([one for stage in stages.sources for one in stage]):
+    for source in reversed([source for stage in stages.sources for source in stage]):
         if stages.number_of(source) is None and (name := names.get(familiar(source.name))):
             pattern = rf"""(\s|from=["']?){re.escape(source.written)}(?![\w.:/@-])"""
             rest = re.sub(pattern, rf"\g<1>{name}", text[source.offset :], count=1)

@@ -82,8 +82,8 @@ class BuildMemory:
         # The count must be older than the list, since a listed step may be killed at any moment.
         host_kills, self._host_kills = self._host_kills, oom_killer.counters()[0]
         steps = [group for group in oom_killer.memory_groups() if self.is_step(str(group))]
-        before, self._kills_of = self._kills_of, {one: oom_killer.kills_in(one) for one in steps}
-        self._kills += sum(kills > before.get(one, 0) for one, kills in self._kills_of.items())
+        before, self._kills_of = self._kills_of, {step: oom_killer.kills_in(step) for step in steps}
+        self._kills += sum(kills > before.get(group, 0) for group, kills in self._kills_of.items())
         # A step's counter vanishes with the step, so the host's counter stands in for it.
         self._kills += bool(before.keys() - steps) and oom_killer.counters()[0] > host_kills
         for step, most in shares(self.limit, {x: oom_killer.held_bytes(x) for x in steps}).items():

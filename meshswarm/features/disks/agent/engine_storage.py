@@ -88,15 +88,15 @@ class EngineStorage(EngineConnection):
         with self._changes(Reason.RUNTIME_UNAVAILABLE) as client:
             volumes = client.volumes()["Volumes"] or ()
         sizes = defaultdict[tuple[ItemKind, str], int](int)
-        for one in usage.get("Containers") or ():
-            sizes[ItemKind.CONTAINER, self._task_of(one)] += one.get("SizeRw", 0)
-        for one in usage.get("Images") or ():
-            sizes[ItemKind.IMAGE, one["Id"]] = one["Size"] - max(0, one.get("SharedSize", 0))
-        for one in usage.get("Volumes") or ():
-            sizes[ItemKind.VOLUME, one["Name"]] = (one.get("UsageData") or {}).get("Size", -1)
-        for one in volumes:  # the engine does not measure those with a standby
-            if folder := folders.in_group(one):
-                sizes[ItemKind.VOLUME, one["Name"]] = folders.size_of(folder)
+        for container in usage.get("Containers") or ():
+            sizes[ItemKind.CONTAINER, self._task_of(container)] += container.get("SizeRw", 0)
+        for image in usage.get("Images") or ():
+            sizes[ItemKind.IMAGE, image["Id"]] = image["Size"] - max(0, image.get("SharedSize", 0))
+        for volume in usage.get("Volumes") or ():
+            sizes[ItemKind.VOLUME, volume["Name"]] = (volume.get("UsageData") or {}).get("Size", -1)
+        for volume in volumes:  # the engine does not measure those with a standby
+            if folder := folders.in_group(volume):
+                sizes[ItemKind.VOLUME, volume["Name"]] = folders.size_of(folder)
         self.sizes = {key: size for key, size in sizes.items() if size >= 0}
         if (took_s := time.monotonic() - began_s) > QUICK_S:
             self._fresh_until_s = began_s + REUSE * took_s
@@ -104,12 +104,14 @@ class EngineStorage(EngineConnection):
     def totals(self) -> dict[str, int]:
         """Return the bytes of the engine by their kind. Volumes with a standby do not count."""
         usage = self._usage()
-        volumes = (one.get("UsageData") or {} for one in usage.get("Volumes") or ())
+        volumes = (volume.get("UsageData") or {} for volume in usage.get("Volumes") or ())
         return {
             IMAGES: usage.get("LayersSize", 0),
             BUILD_CACHE: _cache_size(usage),
-            CONTAINERS: sum(one.get("SizeRw", 0) for one in usage.get("Containers") or ()),
-            VOLUMES: sum(max(0, one.get("Size", 0)) for one in volumes),
+            CONTAINERS: sum(
+                container.get("SizeRw", 0) for container in usage.get("Containers") or ()
+            ),
+            VOLUMES: sum(max(0, volume.get("Size", 0)) for volume in volumes),
         }
 
     def build_cache(self) -> int:
@@ -132,7 +134,7 @@ class EngineStorage(EngineConnection):
         """Return the images with their ids and names only, the newest first."""
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
             found = client.images()
-        return [Item(kind=ItemKind.IMAGE, id=one["Id"], names=_names(one)) for one in found]
+        return [Item(kind=ItemKind.IMAGE, id=path["Id"], names=_names(path)) for path in found]
 
     def images(self, only: str = "") -> list[Item]:
         """Return the images, or only the one with this id, without sizes."""
@@ -145,18 +147,18 @@ class EngineStorage(EngineConnection):
         return [
             Item(
                 kind=ItemKind.IMAGE,
-                id=one["Id"],
-                names=_names(one),
-                holders=holders.get(one["Id"], ()),
+                id=path["Id"],
+                names=_names(path),
+                holders=holders.get(path["Id"], ()),
                 # The containerd store gives digests to images that never saw a registry, too.
                 is_pulled=bool(
-                    (one.get("Identity") or {}).get("Pull")
+                    (path.get("Identity") or {}).get("Pull")
                     if has_containerd
-                    else one.get("RepoDigests")
+                    else path.get("RepoDigests")
                 ),
             )
-            for one in found
-            if HELPER_LABEL not in ((one.get("Config") or {}).get("Labels") or {})
+            for path in found
+            if HELPER_LABEL not in ((path.get("Config") or {}).get("Labels") or {})
         ]
 
     def volumes(self, only: str = "") -> list[Item]:
@@ -167,18 +169,18 @@ class EngineStorage(EngineConnection):
         return [
             Item(
                 kind=ItemKind.VOLUME,
-                id=one["Name"],
-                holders=holders.get(one["Name"], ()),
-                is_own=self._is_own(one),
-                project=(one.get("Labels") or {}).get(f"{COMPOSE}.project", ""),
-                is_local=folders.is_plain(one) or bool(folders.in_group(one)),
-                slot=_slot_of(one.get("Labels") or {}),
-                driver=one["Driver"],
-                path=str(folders.in_group(one) or one.get("Mountpoint", "")),
-                created_at_ms=instant_ms(one.get("CreatedAt", "")) or 0,
+                id=path["Name"],
+                holders=holders.get(path["Name"], ()),
+                is_own=self._is_own(path),
+                project=(path.get("Labels") or {}).get(f"{COMPOSE}.project", ""),
+                is_local=folders.is_plain(path) or bool(folders.in_group(path)),
+                slot=_slot_of(path.get("Labels") or {}),
+                driver=path["Driver"],
+                path=str(folders.in_group(path) or path.get("Mountpoint", "")),
+                created_at_ms=instant_ms(path.get("CreatedAt", "")) or 0,
             )
-            for one in found
-            if only in ("", one["Name"])
+            for path in found
+            if only in ("", path["Name"])
         ]
 
     def remove(self, item: Item) -> None:
@@ -212,11 +214,15 @@ class EngineStorage(EngineConnection):
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
             containers = client.containers(all=True)
         found = defaultdict[str, list[Holder]](list)
-        for one in sorted(containers, key=lambda c: self._is_own(c) and c["State"] == "exited"):
-            name = (one.get("Names") or [one["Id"][:12]])[0].removeprefix("/")
-            volumes = {mount["Name"] for mount in one.get("Mounts") or () if mount.get("Name")}
-            for key in (one["ImageID"], *volumes):
-                found[key].append(Holder(name=name, task_id=self._task_of(one)))
+        for container in sorted(
+            containers, key=lambda c: self._is_own(c) and c["State"] == "exited"
+        ):
+            name = (container.get("Names") or [container["Id"][:12]])[0].removeprefix("/")
+            volumes = {
+                mount["Name"] for mount in container.get("Mounts") or () if mount.get("Name")
+            }
+            for key in (container["ImageID"], *volumes):
+                found[key].append(Holder(name=name, task_id=self._task_of(container)))
         return {key: tuple(holders[:MAX_HOLDERS]) for key, holders in found.items()}
 
     def _is_own(self, described: Json) -> bool:
@@ -248,7 +254,9 @@ def containerd_root(info: Json) -> Path | None:
 
 
 def _cache_size(usage: Json) -> int:
-    return sum(one.get("Size", 0) for one in usage.get("BuildCache") or () if not one.get("Shared"))
+    return sum(
+        cache.get("Size", 0) for cache in usage.get("BuildCache") or () if not cache.get("Shared")
+    )
 
 
 def _names(image: Json) -> tuple[str, ...]:

@@ -59,7 +59,7 @@ class Inventory:
         sizes = self._storage.sizes
         for first in range(0, len(items), ITEMS_A_CHUNK):
             some = items[first : first + ITEMS_A_CHUNK]
-            sized = (evolve(one, size_bytes=sizes.get((one.kind, one.id))) for one in some)
+            sized = (evolve(item, size_bytes=sizes.get((item.kind, item.id))) for item in some)
             yield Chunk(None, (codec.encode(Items(tuple(sized))),))
             await asyncio.sleep(0)
 
@@ -97,7 +97,7 @@ class Inventory:
 
     async def _remove_container(self, item: Item) -> None:
         task_id = TaskId(item.id)
-        if any(one.id == task_id for one in ended_containers(self._records())):
+        if any(container.id == task_id for container in ended_containers(self._records())):
             await self._runtime.remove(task_id)
         elif self._runtime.board.look(task_id) is not None:
             raise Conflict(f"the container {item.title} on {self._name} is still needed")
@@ -105,7 +105,7 @@ class Inventory:
     async def _remove_stored(self, seen: Item) -> None:
         find = self._storage.images if seen.kind is ItemKind.IMAGE else self._storage.volumes
         item = next(
-            (one for one in await self._calls.run(find, seen.id) if one.id == seen.id), None
+            (item for item in await self._calls.run(find, seen.id) if item.id == seen.id), None
         )
         if item is None:
             return
@@ -114,13 +114,15 @@ class Inventory:
             raise Conflict(f"{what} has changed since it was listed")
         if item.is_cluster_image:
             raise Conflict(f"{what} is removed by the node itself, once nothing needs it")
-        ended = {one.id for one in ended_containers(self._records())}
-        if others := [one.name for one in item.holders if one.task_id not in ended]:
+        ended = {item.id for item in ended_containers(self._records())}
+        if others := [holder.name for holder in item.holders if holder.task_id not in ended]:
             raise Conflict(f"{what} is in use by the container {in_words(others)}")
         for holder in item.holders:
             await self._runtime.remove(TaskId(holder.task_id))
-        wanted = (one.assignment for one in self._records().values() if one.is_wanted)
-        if users := [one.task.name for one in wanted if one and _needs(one, item)]:
+        wanted = (record.assignment for record in self._records().values() if record.is_wanted)
+        if users := [
+            assignment.task.name for assignment in wanted if assignment and _needs(assignment, item)
+        ]:
             raise Conflict(f"{what} is in use by {in_words(users)}")
         await self._calls.run(self._storage.remove, item)
 
@@ -158,5 +160,5 @@ def _needs(assignment: Assignment, item: Item) -> bool:
     task, spec = assignment.task, assignment.spec
     if item.kind is ItemKind.IMAGE:
         return bool(images_of(spec) & item.image_keys)
-    names = (name_for(one, task.service_name, slot_of(task)) for one in sources_of(spec))
+    names = (name_for(source, task.service_name, slot_of(task)) for source in sources_of(spec))
     return any(can_mean(name, item.id) for name in names)

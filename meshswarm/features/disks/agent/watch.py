@@ -117,7 +117,7 @@ class DiskWatch:
                 if storage is not None and space.low:
                     self._images = self._images or tuple(self._used()[:MAX_IMAGES])
                     found = await self._calls.run(storage.image_names)
-                    keys = (key for one in found for key in sorted(one.image_keys))
+                    keys = (key for item in found for key in sorted(item.image_keys))
                     first = list(dict.fromkeys((*self._used(), *keys)))[:MAX_IMAGES]
                     self._images = tuple(sorted(first))
         if space.low != self._low:
@@ -126,5 +126,7 @@ class DiskWatch:
 
     def _used(self) -> list[str]:
         """Return the images of the tasks that have a container here."""
-        made = (one.assignment for one in self._records().values() if one.held is not None)
-        return sorted({key for one in made if one for key in images_of(one.spec)})
+        made = (record.assignment for record in self._records().values() if record.held is not None)
+        return sorted(
+            {key for assignment in made if assignment for key in images_of(assignment.spec)}
+        )

@@ -144,7 +144,7 @@ class AddressKeeper:
             "it shuts down": self._is_going,
             DRAINED: duty.is_drained,
             "no manager has sent its routes since the boot": self._boot_id != procfs.boot_id(),
-            "its engine does not answer": any(one.board.silence for one in self._runtimes),
+            "its engine does not answer": any(runtime.board.silence for runtime in self._runtimes),
             "it is unhealthy": duty.is_unhealthy,
             "the entry does not answer there": duty.entry_port and (self._misses or 0) >= MISSES,
         }

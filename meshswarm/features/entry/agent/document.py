@@ -42,19 +42,24 @@ class Document:
 
 def sources_in(routes: Routes) -> list[Source]:
     """Return the services that the entry serves, the oldest first."""
-    services = sorted(routes.services.values(), key=lambda one: (one.created_at_ms, one.name))
+    services = sorted(
+        routes.services.values(),
+        key=lambda service_route: (service_route.created_at_ms, service_route.name),
+    )
     return [
-        Source(id=one.id, name=one.name, stack=one.stack, labelled=one.http)
-        for one in services
-        if one.http is not None
+        Source(id=route.id, name=route.name, stack=route.stack, labelled=route.http)
+        for route in services
+        if route.http is not None
     ]
 
 
 def unserved_in(routes: Routes) -> tuple[ServiceId, ...]:
     """Return the entry's services for which the routes have no lasting task."""
     lasting = (Standing.SERVING, Standing.SILENT, Standing.STARTING)
-    served = {one.service_id for one in routes.tasks.values() if one.standing in lasting}
-    return tuple(one.id for one in sources_in(routes) if one.id not in served)
+    served = {
+        endpoint.service_id for endpoint in routes.tasks.values() if endpoint.standing in lasting
+    }
+    return tuple(source.id for source in sources_in(routes) if source.id not in served)
 
 
 def file_name(source: Source) -> str:
@@ -83,7 +88,7 @@ def document_of(
         own, said, services = tasks[part.source.id], list(part.problems), Tree()
         for name, balancer in part.balancers.items():
             targets = chosen(task for task in own if balancer.port not in task.closed_ports)
-            places = [_place(one, balancer.port, entry, routes) for one in targets]
+            places = [_place(endpoint, balancer.port, entry, routes) for endpoint in targets]
             if None in places and not balancer.url:
                 said.append(
                     f"the entry cannot reach port {balancer.port} of its tasks: they are not in a "
@@ -192,8 +197,10 @@ def _place(task: TaskEndpoint, port: int, entry: TaskEndpoint, routes: Routes) -
         return f"{task.addresses[ENTRY]}:{port}"
     node, host_port = routes.nodes.get(task.node_id), task.host_ports.get(f"{port}/tcp")
     if not host_port:
-        inside = (one for one in task.ports if one.inside == f"{port}/tcp" and not one.host_ip)
-        host_port = next((one.published for one in inside), 0)
+        inside = (
+            other for other in task.ports if other.inside == f"{port}/tcp" and not other.host_ip
+        )
+        host_port = next((other.published for other in inside), 0)
     return f"{node.wire.address}:{host_port}" if node and node.wire.address and host_port else None
 
 
@@ -216,13 +223,13 @@ def _services(
 
 
 def _service(balancer: Balancer, places: Iterable[str]) -> Tree:
-    urls = [balancer.url] if balancer.url else [f"{balancer.scheme}://{one}" for one in places]
+    urls = [balancer.url] if balancer.url else [f"{balancer.scheme}://{place}" for place in places]
     servers = {"servers": [{"url": url, **balancer.server_options} for url in urls]} if urls else {}
     return {"loadbalancer": {"passhostheader": "true", **balancer.options, **servers}}
 
 
 def _own_file(entry: TaskEndpoint, challenges_url: str) -> bytes:
-    port = next((one.published for one in entry.ports if one.target == PORTS["https"]), 443)
+    port = next((port.published for port in entry.ports if port.target == PORTS["https"]), 443)
     to_https = {"redirectscheme": {"scheme": "https", "port": str(port), "permanent": "true"}}
     http: Tree = {
         "routers": {"ping": own_router(f"Path(`{PING}`)", "ping@internal")},

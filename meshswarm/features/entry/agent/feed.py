@@ -124,7 +124,7 @@ class EntryFeed:
         """Return the URL, unless the task lacks the entry point for it, as in release 0.2."""
         record = self._records().get(task_id)
         words = record.assignment.spec.command if record and record.assignment else None
-        return url if any(f"entrypoints.{HELD}." in one for one in words or ()) else ""
+        return url if any(f"entrypoints.{HELD}." in word for word in words or ()) else ""
 
     def has_waiting(self) -> bool:
         """Return whether requests wait on this node."""
@@ -175,9 +175,11 @@ class EntryFeed:
         elif not tasks:
             return {}
         try:
-            addresses = {one.task_id: own_address_for(one.address or LOOPBACK) for one in tasks}
+            addresses = {held.task_id: own_address_for(held.address or LOOPBACK) for held in tasks}
             self._challenges.keep(addresses.values())
-            urls = {key: await self._challenges.url_at(one) for key, one in addresses.items()}
+            urls = {
+                key: await self._challenges.url_at(address) for key, address in addresses.items()
+            }
         except OSError as error:
             if not self._obstacle:
                 log.warning("cannot listen for challenges and waiting requests: %s", error)
@@ -211,7 +213,7 @@ class EntryFeed:
             counts = await asyncio.to_thread(counts_in, page, services)
             waiting: Mapping[ServiceId, int] = {} if entries else self._holds.waiting
             entries[f"{task_id} {started_at(page)}"] = {
-                key: evolve(one, held=waiting.get(key, 0)) for key, one in counts.items()
+                key: evolve(count, held=waiting.get(key, 0)) for key, count in counts.items()
             }
         if not entries:
             raise failure
@@ -227,9 +229,9 @@ class EntryFeed:
         return Reply(None, in_parts(codec.encode(entries)))
 
     async def _tell_status(self, request: Request) -> Reply:
-        statuses = (one.status for one in self._publishers.values())
+        statuses = (publisher.status for publisher in self._publishers.values())
         absent = EntryStatus(obstacle="Traefik does not run yet")
-        best = min(statuses, key=lambda one: one.obstacle, default=absent)
+        best = min(statuses, key=lambda status: status.obstacle, default=absent)
         return Reply(None, (codec.encode(evolve(best, obstacle=best.obstacle or self._obstacle)),))
 
 
@@ -249,13 +251,13 @@ def counts_in(page: str, services: Collection[ServiceId]) -> dict[ServiceId, Cou
 
     :raises Unavailable: if the page is not in the format of Prometheus.
     """
-    lines: dict[str, list[str]] = {one: [] for one in services}
+    lines: dict[str, list[str]] = {service_id: [] for service_id in services}
     for line in page.splitlines():
         found = _SERVICE.search(line) if line.startswith(_DURATIONS) else None
         if found and found[1] in lines:
             lines[found[1]].append(line)
     try:
-        return {one: _counts(lines[one]) for one in services}
+        return {service_id: _counts(lines[service_id]) for service_id in services}
     except (ValueError, KeyError) as fault:
         raise Unavailable(f"Traefik's metrics cannot be read: {fault!r:.200}") from None
 
@@ -345,8 +347,10 @@ class Keys:
         """Return Traefik's file with these certificates; None if no manager provides them now."""
         if wanted == self._wanted:
             return self._file
-        self._pairs = {one: self._pairs[one] for one in wanted.values() if one in self._pairs}
-        lacking = [name for name, one in wanted.items() if one not in self._pairs]
+        self._pairs = {
+            route: self._pairs[route] for route in wanted.values() if route in self._pairs
+        }
+        lacking = [name for name, route in wanted.items() if route not in self._pairs]
         try:
             for at in range(0, len(lacking), TOGETHER):
                 pairs = await self._fetch(lacking[at : at + TOGETHER])

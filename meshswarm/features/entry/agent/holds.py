@@ -69,19 +69,21 @@ class Holds:
 
     def limited(self, routes: Routes, now_s: float) -> Routes:
         """Return the routes in which no replacement holds others beyond `FOR_OTHERS_S`."""
-        replaced = [one for one in routes.services.values() if one.holds]
-        self._since_s = {one.id: self._since_s.get(one.id, now_s) for one in replaced}
+        replaced = [route for route in routes.services.values() if route.holds]
+        self._since_s = {route.id: self._since_s.get(route.id, now_s) for route in replaced}
         late = [
-            ((Table.SERVICES, one.id), evolve(one, holds=tuple({one.id} & {*one.holds})))
-            for one in replaced
-            if now_s >= self._since_s[one.id] + FOR_OTHERS_S
+            ((Table.SERVICES, route.id), evolve(route, holds=tuple({route.id} & {*route.holds})))
+            for route in replaced
+            if now_s >= self._since_s[route.id] + FOR_OTHERS_S
         ]
         return routes.changed(routes.index, late) if late else routes
 
     def put_places(self, entry: TaskId, places: Mapping[str, Sequence[str]]) -> None:
         """Note where this Traefik sends the requests of each balancer."""
         self._places[entry] = places
-        self._unheard = {k: one for k, one in self._unheard.items() if self._is_known(*k)}
+        self._unheard = {
+            k: listening for k, listening in self._unheard.items() if self._is_known(*k)
+        }
 
     def put(self, entry: TaskId, ready: Mapping[str, bool]) -> None:
         """Note for each balancer whether this Traefik passes its requests on."""
@@ -92,9 +94,11 @@ class Holds:
 
     def keep(self, entries: Collection[TaskId]) -> None:
         """Forget all other tasks of the entry."""
-        self._ready = {key: one for key, one in self._ready.items() if key in entries}
-        self._places = {key: one for key, one in self._places.items() if key in entries}
-        self._unheard = {key: one for key, one in self._unheard.items() if key[0] in entries}
+        self._ready = {key: tasks for key, tasks in self._ready.items() if key in entries}
+        self._places = {key: place for key, place in self._places.items() if key in entries}
+        self._unheard = {
+            key: listening for key, listening in self._unheard.items() if key[0] in entries
+        }
 
     def _is_known(self, entry: TaskId, balancer: str) -> bool:
         return entry not in self._places or balancer in self._places[entry]
@@ -191,8 +195,8 @@ class Listening:
         """
         self._refused &= set(places)
         async with asyncio.TaskGroup() as group:
-            tries = [group.create_task(self._may_listen(one), name="listens") for one in places]
-        if not tries or any(one.result() for one in tries):
+            tries = [group.create_task(self._may_listen(place), name="listens") for place in places]
+        if not tries or any(attempt.result() for attempt in tries):
             return True
         await asyncio.sleep(PAUSE_S)
         return False

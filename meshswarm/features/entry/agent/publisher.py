@@ -136,11 +136,11 @@ class Publisher:
     def _usable(self, sources: Sequence[Source]) -> list[Source]:
         """Return the services with former labels in place of bad ones. These lose any conflict."""
         former = [
-            evolve(one, labelled=self._accepted[one.id])
-            for one in sources
-            if self._fault(one) and one.id in self._accepted
+            evolve(source, labelled=self._accepted[source.id])
+            for source in sources
+            if self._fault(source) and source.id in self._accepted
         ]
-        return [one for one in (*sources, *former) if not self._fault(one)]
+        return [source for source in (*sources, *former) if not self._fault(source)]
 
     def _fault(self, source: Source) -> str:
         return site_of(source.labelled).fault or self._refused.get(file_name(source), "")

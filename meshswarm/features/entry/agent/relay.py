@@ -31,13 +31,20 @@ def relay_rules(routes: Routes, node_id: NodeId) -> str:
     leaving = {x.id for x in routes.nodes.values() if x.is_drained and not x.is_down}
     if not leaving or node_id in leaving or route is None or "." not in route.address:
         return ""
-    entry = next((one for one in routes.services.values() if one.name == ENTRY), None)
+    entry = next(
+        (
+            service_route
+            for service_route in routes.services.values()
+            if service_route.name == ENTRY
+        ),
+        None,
+    )
     hosts = {x.node_id for x in routes.tasks.values() if entry and x.service_id == entry.id}
-    wires = (routes.nodes[one].wire for one in sorted(hosts & leaving))
-    copies = " ".join(f"dup to {IPv4Address(one.address)}" for one in wires if one.is_usable)
+    wires = (routes.nodes[other].wire for other in sorted(hosts & leaving))
+    copies = " ".join(f"dup to {IPv4Address(wire.address)}" for wire in wires if wire.is_usable)
     if entry is None or not entry.ports or not copies:
         return ""
-    ports = ", ".join(str(one.published) for one in entry.ports)
+    ports = ", ".join(str(port.published) for port in entry.ports)
     unknown = "tcp dport @ports tcp flags & syn == 0 ct state new,invalid"
     return f"""{_REMOVAL}table {_TABLE} {{
   set ports {{ type inet_service; timeout {LINGER_S}s; elements = {{ {ports} }}; }}

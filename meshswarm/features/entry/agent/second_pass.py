@@ -35,7 +35,7 @@ _HEADER = "X-Meshswarm-Held"
 def is_ready(tasks: Iterable[TaskEndpoint]) -> bool:
     """Return whether requests go straight to these tasks. They wait for one that still starts, and
     avoid one that leaves."""
-    return any(one.standing in (Standing.SERVING, Standing.SILENT) for one in tasks)
+    return any(endpoint.standing in (Standing.SERVING, Standing.SILENT) for endpoint in tasks)
 
 
 def by_size(name: str, router: Tree) -> Tree:

@@ -21,10 +21,10 @@ DRAINED = "it is drained"
 def interface_for(address: str, interfaces: Iterable[str]) -> str | None:
     """Return the first of these interfaces in whose network a host can have the address."""
     wanted = ip_address(address)
-    for one in interfaces:
-        network = ip_interface(one).network
+    for interface in interfaces:
+        network = ip_interface(interface).network
         if wanted in network and wanted not in (network[0], network[-1]):
-            return one
+            return interface
     return None
 
 
@@ -71,9 +71,9 @@ def next_move(view: View, entry: HttpEntry) -> AddressMove | None:
     if target is not None and not obstacle_of(target):
         return move
     nodes = view.servers()
-    fit = [one for one in nodes if can_hold(one)]
+    fit = [node for node in nodes if can_hold(node)]
     if not fit and (target is None or target.state is NodeState.DOWN):
-        fit = [one for one in nodes if one.state is NodeState.READY]
+        fit = [node for node in nodes if node.state is NodeState.READY]
     if not fit:
         return move
     return AddressMove(target=fit[0].id, holder=move.holder if move else None)

@@ -78,10 +78,12 @@ def observed(view: View, before: History, now_ms: int) -> History:
 def goal_of(view: View, dns: DnsSettings, history: History | None, now_ms: int) -> DnsGoal:
     """Return the goal. Without a history, as in a preview, only the nodes' present state counts."""
     settings, service = view.http_entries[ENTRY].settings, view.service_named(ENTRY)
-    running = {one.node_id for one in view.tasks_of(service.id) if one.is_live} if service else ()
-    specs = (one.spec for one in view.services.values() if service)
+    running = (
+        {task.node_id for task in view.tasks_of(service.id) if task.is_live} if service else ()
+    )
+    specs = (other.spec for other in view.services.values() if service)
     nodes, targets = view.sorted_nodes(), []
-    for node in (one for one in nodes if one.is_wired or one.id in running):
+    for node in (node for node in nodes if node.is_wired or node.id in running):
         serves, since_ms = history[node.id] if history else (_can_serve(node, settings), 0)
         is_gone = node.state is NodeState.DOWN or node.is_shutting_down
         is_fit = serves and node.state is NodeState.READY
@@ -94,16 +96,16 @@ def goal_of(view: View, dns: DnsSettings, history: History | None, now_ms: int) 
         targets.append(target)
     return DnsGoal(
         dns=dns,
-        domains=tuple(sorted({host for one in specs for host in hosts_of(served_labels(one))})),
+        domains=tuple(sorted({host for spec in specs for host in hosts_of(served_labels(spec))})),
         targets=tuple(targets),
-        own=frozenset(x for one in nodes for x in (*_labelled(one), *_found(one, settings))),
-        mesh_names=frozenset(one.address.rpartition(":")[0].lower().rstrip(".") for one in nodes),
+        own=frozenset(x for node in nodes for x in (*_labelled(node), *_found(node, settings))),
+        mesh_names=frozenset(node.address.rpartition(":")[0].lower().rstrip(".") for node in nodes),
     )
 
 
 def _can_serve(node: Node, settings: EntrySettings) -> bool:
     ports, wire = (settings.http_port, settings.https_port), node.description.wire
-    return not (obstacle_of(node) or any(wire.port_problem(one, Protocol.TCP) for one in ports))
+    return not (obstacle_of(node) or any(wire.port_problem(port, Protocol.TCP) for port in ports))
 
 
 def _labelled(node: Node) -> Iterator[str]:
@@ -115,22 +117,22 @@ def _labelled(node: Node) -> Iterator[str]:
 def _found(node: Node, settings: EntrySettings) -> list[str]:
     """Return the node's address in the cluster, and the public ones of its host. Other private
     addresses may be those of bridges, and a cloud's floating address is on every host."""
-    more = (str(ip_interface(one).ip) for one in interfaces_of(node))
-    found = (node.description.wire.address, *(one for one in more if not _kind(one)[1]))
-    return [one for one in found if one and one != settings.address]
+    more = (str(ip_interface(interface).ip) for interface in interfaces_of(node))
+    found = (node.description.wire.address, *(address for address in more if not _kind(address)[1]))
+    return [path for path in found if path and path != settings.address]
 
 
 def _kind(address: str) -> tuple[int, bool]:
     """Return the version of IP, and whether the address is private."""
     parsed = ip_address(address)
-    return parsed.version, any(parsed in one for one in _PRIVATE_NETWORKS)
+    return parsed.version, any(parsed in network for network in _PRIVATE_NETWORKS)
 
 
 def owner_of(name: str, records: Records) -> str:
     """Return the name whose records answer for `name`: itself, or a wildcard (RFC 4592)."""
-    names = [f".{one}" for one in records if not one.startswith(CHALLENGE)]  # short-lived
+    names = [f".{record}" for record in records if not record.startswith(CHALLENGE)]  # short-lived
     closest = name
-    while closest and not any(one.endswith(f".{closest}") for one in names):
+    while closest and not any(other.endswith(f".{closest}") for other in names):
         closest = closest.partition(".")[2]
     return f"*.{closest}" if closest != name and f"*.{closest}" in records else name
 
@@ -165,9 +167,9 @@ def judged(name: str, records: Records, goal: DnsGoal, former: Collection[str]) 
     *_, last = aliases_of(name, records)
     owner = owner_of(last, records)
     sets = [values for kind in ("A", "AAAA") if (values := records.get(owner, {}).get(kind))]
-    present = tuple(sorted(one for values in sets for one in values))
-    foreign = [one for one in present if one not in goal.own and one not in former]
-    exchanges = (one for kinds in records.values() for one in kinds.get("MX", ()))
+    present = tuple(sorted(value for values in sets for value in values))
+    foreign = [config for config in present if config not in goal.own and config not in former]
+    exchanges = (value for kinds in records.values() for value in kinds.get("MX", ()))
     delegated = delegation_of(last, records, goal.dns.zone_of(last))
     obstacles = {
         "it is in none of the provider's zones": not goal.dns.zone_of(name),
@@ -184,8 +186,10 @@ def judged(name: str, records: Records, goal: DnsGoal, former: Collection[str]) 
     wanted, obstacle = present, next((why for why, holds in obstacles.items() if holds), "")
     if not obstacle:
         wanted = tuple(sorted(x for values in sets for x in _wanted(values, goal.targets)))
-        lone = (one for one in wanted if not _candidates((one,), goal.targets).keys() - {one})
-        obstacle = next((f"no other node can replace {one}" for one in lone), "")
+        lone = (
+            label for label in wanted if not _candidates((label,), goal.targets).keys() - {label}
+        )
+        obstacle = next((f"no other node can replace {address}" for address in lone), "")
     if not obstacle and owner != last and CHALLENGE + last in records:
         obstacle = f"the record {CHALLENGE}{last} hides it from {owner}; give it its own record"
     record = owner if present else ""
@@ -195,7 +199,7 @@ def judged(name: str, records: Records, goal: DnsGoal, former: Collection[str]) 
 
 
 def _owners(names: Iterable[str], records: Records) -> set[str]:
-    return {owner_of(one, records) for name in names for one in aliases_of(name, records)}
+    return {owner_of(alias, records) for name in names for alias in aliases_of(name, records)}
 
 
 def _candidates(
@@ -205,8 +209,10 @@ def _candidates(
     those are public, only public ones count."""
     kind, found = min(map(_kind, present)), dict[str, list[DnsTarget]]()
     for target in targets:
-        if fitting := [one for one in target.addresses if _kind(one) == kind]:
-            found.setdefault(min(fitting, key=lambda one: one not in present), []).append(target)
+        if fitting := [address for address in target.addresses if _kind(address) == kind]:
+            found.setdefault(min(fitting, key=lambda address: address not in present), []).append(
+                target
+            )
     return found
 
 
@@ -216,7 +222,7 @@ def _wanted(present: Collection[str], targets: Collection[DnsTarget]) -> Collect
     A node may prefer an address that it shares, once that is present. Later rounds only remove
     addresses, so the recursion ends.
     """
-    pairs = [(x, one) for x, some in _candidates(present, targets).items() for one in some]
-    good = {x for x, one in pairs if one.is_steady or (one.keeps and x in present)}
-    wanted = good or {x for x, one in pairs if one.is_fit} or set(present)
+    pairs = [(x, target) for x, some in _candidates(present, targets).items() for target in some]
+    good = {x for x, target in pairs if target.is_steady or (target.keeps and x in present)}
+    wanted = good or {x for x, target in pairs if target.is_fit} or set(present)
     return wanted if wanted == set(present) else _wanted(wanted, targets)

@@ -72,13 +72,22 @@ def duty_of(routes: Routes, node_id: NodeId) -> Duty | None:
 
     if not takes_part(me):
         return None
-    others = (one for one in routes.nodes.values() if one.id != me.id and takes_part(one))
-    ports = (port for one in routes.services.values() if one.name == ENTRY for port in one.ports)
+    others = (
+        node_route
+        for node_route in routes.nodes.values()
+        if node_route.id != me.id and takes_part(node_route)
+    )
+    ports = (
+        port
+        for service_route in routes.services.values()
+        if service_route.name == ENTRY
+        for port in service_route.ports
+    )
     return Duty(
         address=route.address,
         source=me.wire.address,
-        peers=tuple(sorted({one.wire.address for one in others})),
-        entry_port=next((one.published for one in ports if one.target == PORTS["http"]), 0),
+        peers=tuple(sorted({node_route.wire.address for node_route in others})),
+        entry_port=next((port.published for port in ports if port.target == PORTS["http"]), 0),
         is_drained=me.is_drained,
         is_unhealthy=me.is_unhealthy,
         is_named=route.holder == me.id,
@@ -88,12 +97,13 @@ def duty_of(routes: Routes, node_id: NodeId) -> Duty | None:
 def devices_in(listing: Iterable[Mapping[str, Any]], floating: str) -> dict[str, str]:
     """Return the device of each of the host's own addresses in the output of `ip -json address`."""
     found = [
-        (f"{one['local']}/{one['prefixlen']}", device["ifname"])
+        (f"{address['local']}/{address['prefixlen']}", device["ifname"])
         for device in listing
         if not (is_ours(device["ifname"]) or _OF_ENGINES.fullmatch(device["ifname"]))
-        for one in device.get("addr_info", ())
-        if one.get("scope") == "global" and not one.get("temporary")
-        if one["local"] != floating or one["prefixlen"] != ip_address(floating).max_prefixlen
+        for address in device.get("addr_info", ())
+        if address.get("scope") == "global" and not address.get("temporary")
+        if address["local"] != floating
+        or address["prefixlen"] != ip_address(floating).max_prefixlen
     ]
     return dict(found[:MAX_INTERFACES])
 
@@ -105,7 +115,7 @@ def alone(address: str) -> str:
 
 def devices_for(duty: Duty, devices: Mapping[str, str]) -> tuple[str, str]:
     """Return the devices for VRRP and for the address. Raises `ValueError`."""
-    own = next((one for one in devices if one.startswith(f"{duty.source}/")), None)
+    own = next((device for device in devices if device.startswith(f"{duty.source}/")), None)
     shared = interface_for(duty.address, devices)
     if own is None or shared is None:
         raise ValueError(f"no device is in the network of {duty.address if own else duty.source}")
@@ -125,7 +135,7 @@ def configuration(
     peers.
     """
     own, shared = devices_for(duty, devices)
-    peers = "".join(f"    {IPv4Address(one)}\n" for one in duty.peers)
+    peers = "".join(f"    {IPv4Address(peer)}\n" for peer in duty.peers)
     unicast = (
         f"  unicast_src_ip {IPv4Address(duty.source)}\n  check_unicast_src\n"
         f"  unicast_peer {{\n{peers}  }}\n"

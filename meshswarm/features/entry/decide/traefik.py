@@ -135,12 +135,12 @@ def _arguments(settings: EntrySettings) -> Iterator[str]:
         # A request for a task on a lost host goes to another task after this time.
         "--serverstransport.forwardingtimeouts.dialtimeout=3s",
     )
-    own = [one.lower() for one in settings.arguments]
-    if not any(one.startswith("--metrics.prometheus") for one in own):
+    own = [argument.lower() for argument in settings.arguments]
+    if not any(address.startswith("--metrics.prometheus") for address in own):
         yield "--metrics.prometheus.manualrouting=true"  # only the agent has a route to them
         yield "--metrics.prometheus.addentrypointslabels=false"
         yield f"--metrics.prometheus.buckets={','.join(f'{ms / 1_000:g}' for ms in BUCKETS_MS)}"
-    if not any(one.startswith("--metrics.prometheus.addrouterslabels") for one in own):
+    if not any(address.startswith("--metrics.prometheus.addrouterslabels") for address in own):
         yield "--metrics.prometheus.addrouterslabels=true"  # only routers count final 502 answers
     yield f"--entrypoints.{HELD}.forwardedheaders.insecure=true"  # the first pass has checked them
     for name in (*PORTS, HELD):

@@ -92,8 +92,12 @@ def _attempt(order: Order, cleanup: ExitStack) -> Result:
     except _LimitError as error:
         return Result(error=str(error), retry_at_ms=error.until_ms)
     except errors.ValidationError as error:
-        tried = (one for failed in error.failed_authzrs for one in failed.body.challenges)
-        said = "; ".join(str(one.error.detail).rstrip(".") for one in tried if one.error)
+        tried = (
+            challenge for failed in error.failed_authzrs for challenge in failed.body.challenges
+        )
+        said = "; ".join(
+            str(challenge.error.detail).rstrip(".") for challenge in tried if challenge.error
+        )
         return Result(error=f"{said}. {_question(order)}")
     except errors.IssuanceError as error:
         return _refusal(error.error)
@@ -136,10 +140,12 @@ def _obtain(order: Order, cleanup: ExitStack) -> Result:
     acme = _client(order, account, cleanup)
     placed = acme.new_order(crypto_util.make_csr(key, [order.name]))
     kind = challenges.DNS01 if order.uses_dns or is_wildcard(order.name) else challenges.HTTP01
-    for body in (one.body for one in placed.authorizations):
+    for body in (authorization.body for authorization in placed.authorizations):
         if body.status == messages.STATUS_VALID:
             continue
-        offer = next((one for one in body.challenges if isinstance(one.chall, kind)), None)
+        offer = next(
+            (challenge for challenge in body.challenges if isinstance(challenge.chall, kind)), None
+        )
         if offer is None:
             raise errors.Error(f"the authority offers no {kind.typ} challenge")
         response, value = offer.response_and_validation(account)

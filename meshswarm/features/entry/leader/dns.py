@@ -120,5 +120,5 @@ class DnsKeeper:
 def _log_changes(before: DnsReport, after: DnsReport) -> None:
     if after.error not in ("", before.error):
         log.warning("the DNS provider fails: %s", after.error)
-    for one in (x for x in after.domains if x.addresses and x not in before.domains):
-        log.info("domain=%s leads to addresses=%s", one.name, ",".join(one.addresses))
+    for records in (x for x in after.domains if x.addresses and x not in before.domains):
+        log.info("domain=%s leads to addresses=%s", records.name, ",".join(records.addresses))

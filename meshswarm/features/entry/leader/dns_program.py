@@ -210,9 +210,9 @@ def _values(record: Any, kind: str) -> tuple[str, ...]:
     if kind == "CNAME":
         return (str(record.value).rstrip(".").lower(),)
     if kind == "MX":
-        return tuple(str(one.exchange).rstrip(".").lower() for one in record.values)
+        return tuple(str(value.exchange).rstrip(".").lower() for value in record.values)
     if kind in ("A", "AAAA"):
-        return tuple(str(ip_address(str(one))) for one in record.values)
+        return tuple(str(ip_address(str(value))) for value in record.values)
     return tuple(map(str, record.values))
 
 
@@ -233,7 +233,7 @@ def report_of(look: Look) -> DnsReport:
         if is_ours and written.get(one.record):
             one = evolve(one, addresses=one.wanted)
         domains.append(one)
-    in_use = {x for one in domains for x in one.addresses}
+    in_use = {x for records in domains for x in records.addresses}
     return DnsReport(
         domains=tuple(domains),
         error="; ".join(dict.fromkeys(zones.errors.values())),

@@ -97,10 +97,19 @@ class CertificateKeeper:
             await self._proposals.propose(ForgetCertificate(name=name))
         has_dns = entry.settings.answers_dns
         ordered = (
-            k for k, one in names.items() if not one.secrets and (has_dns(k) or not one.uses_dns)
+            k
+            for k, router in names.items()
+            if not router.secrets and (has_dns(k) or not router.uses_dns)
         )
         due = orders.due(ordered, rows, entry.settings, self._now_ms())
-        row = next((one for one in due if one.version or len(rows) < MAX_CERTIFICATES), None)
+        row = next(
+            (
+                certificate
+                for certificate in due
+                if certificate.version or len(rows) < MAX_CERTIFICATES
+            ),
+            None,
+        )
         if row is not None and entry.account is None:
             await self._make_account(row)
         elif row is not None and entry.account is not None:
@@ -124,15 +133,17 @@ class CertificateKeeper:
     async def _read_own(self, view: View, name: str, routers: Mapping[str, Router]) -> None:
         """Copy a certificate from its secrets if they have changed. A bad one replaces nothing."""
         names, row = routers[name].secrets, view.certificates.get(name) or Certificate(name=name)
-        secrets = [view.secrets[one] for one in names if one in view.secrets]
+        secrets = [view.secrets[other] for other in names if other in view.secrets]
         others = names_of_others(routers, view.certificates, names)
         period = self._now_ms() // 300_000 if row.error else 0  # it may have become valid
-        source = digest_id("own", period, *names, *(one.digest for one in secrets), *sorted(others))
+        source = digest_id(
+            "own", period, *names, *(secret.digest for secret in secrets), *sorted(others)
+        )
         if row.source == source:
             return
         row = evolve(row, source=source, error="", failures=0, next_try_ms=0)
         try:
-            chain, key = (self._encryption.opened(_secret(view, one)) for one in names)
+            chain, key = (self._encryption.opened(_secret(view, other)) for other in names)
             own = await asyncio.to_thread(checked_certificate, chain, key, name, others)
         except Invalid as error:
             row = evolve(row, error=error.message[: orders.MAX_ERROR])
@@ -165,7 +176,7 @@ class CertificateKeeper:
         advice = await carry_out(Order(settings=settings, account_key=key, chains=chains))
         if advice.error:
             log.warning("cannot ask which certificates to renew early: %s", advice.error)
-        for row in (one for one in rows if one.name in advice.to_renew):
+        for row in (certificate for certificate in rows if certificate.name in advice.to_renew):
             log.info("the authority asks to renew name=%s", row.name)
             await self._proposals.propose(
                 PutCertificate(certificate=evolve(row, is_requested=True))

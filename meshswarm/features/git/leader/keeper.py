@@ -34,11 +34,11 @@ class GitKeeper:
             async with asyncio.TaskGroup() as group:
                 while True:
                     view, _ = watch.take()
-                    sources = {one.id: one for one in view.git_sources.values()}
+                    sources = {source.id: source for source in view.git_sources.values()}
                     due = {
-                        key: one.spec
-                        for key, one in sources.items()
-                        if driver.core.leads and is_followed(view, one)
+                        key: source.spec
+                        for key, source in sources.items()
+                        if driver.core.leads and is_followed(view, source)
                     }
                     old = [key for key, (spec, _) in running.items() if due.get(key) != spec]
                     if ending := [task for key in old if (task := running.pop(key)[1]).cancel()]:

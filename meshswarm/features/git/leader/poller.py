@@ -259,7 +259,7 @@ class Poller:
 
 
 def _kept(warnings: list[str]) -> tuple[str, ...]:
-    return tuple(one[:MAX_TEXT] for one in dict.fromkeys(warnings))[:MAX_WARNINGS]
+    return tuple(warning[:MAX_TEXT] for warning in dict.fromkeys(warnings))[:MAX_WARNINGS]
 
 
 class Checkouts:

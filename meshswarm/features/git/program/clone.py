@@ -114,7 +114,9 @@ class Clone:
     async def _write(self, commit_id: str, into: Path) -> None:
         listing = await self._local("ls-tree", "-rtlz", commit_id)
         entries = await in_thread(partial(tree.entries_of, listing))
-        ids = await in_thread(lambda: b"".join(one.id + b"\n" for one in entries if one.is_blob))
+        ids = await in_thread(
+            lambda: b"".join(entry.id + b"\n" for entry in entries if entry.is_blob)
+        )
         words = _git(self.folder, "cat-file", "--batch", "--buffer")
         await in_thread(partial(into.mkdir, parents=True))
         try:
@@ -128,7 +130,9 @@ class Clone:
     def _pack_sizes(self) -> list[int]:
         """Return the size of each download, also of interrupted ones, in ascending order."""
         try:
-            return sorted(one.stat().st_size for one in self.folder.glob("objects/pack/*[._]pack*"))
+            return sorted(
+                path.stat().st_size for path in self.folder.glob("objects/pack/*[._]pack*")
+            )
         except OSError:  # the clone is made anew
             return []
 
@@ -156,7 +160,7 @@ class Clone:
         fields = "--format=%H%n%ct%n%<(1000,trunc)%an%n%<(1000,trunc)%s"
         output = await self._local("log", "-1", fields, _FETCHED, "--")
         id_, at_s, author, subject = (
-            printable(one[:4000].decode(errors="replace")) for one in output.split(b"\n", 3)
+            printable(part[:4000].decode(errors="replace")) for part in output.split(b"\n", 3)
         )
         at_ms = int(at_s) * 1000 if re.fullmatch(r"[0-9]{1,10}", at_s) else 0
         return Commit(id=id_, author=author, subject=subject, at_ms=at_ms)
@@ -222,7 +226,7 @@ class Clone:
 
 
 def _git(folder: Path, *arguments: str) -> list[str]:
-    settings = (word for one in _SETTINGS for word in ("-c", one))
+    settings = (word for setting in _SETTINGS for word in ("-c", setting))
     return ["git", f"--git-dir={folder}", *settings, *arguments]
 
 

@@ -38,7 +38,7 @@ def printable(text: str) -> str:
 
 def quote(said: str) -> str:
     """Return the first line that is not a report of progress."""
-    lines = (one for one in map(plain_line, said.splitlines()) if not _NOISE.match(one))
+    lines = (line for line in map(plain_line, said.splitlines()) if not _NOISE.match(line))
     return printable(_VARYING.sub("", next(lines, "no reason was given")))
 
 

@@ -44,7 +44,7 @@ async def scan(address: Address) -> str:
 def fingerprints(known_hosts: str) -> list[str]:
     """Return the fingerprint of each key that `scan` has found, as `ssh-keygen -l` prints it."""
     digests = (hashlib.sha256(b64decode(line.split()[2])).digest() for line in _lines(known_hosts))
-    return [f"SHA256:{b64encode(one).decode().rstrip('=')}" for one in digests]
+    return [f"SHA256:{b64encode(digest).decode().rstrip('=')}" for digest in digests]
 
 
 def pinned(known_hosts: str, fingerprint: str) -> str:
@@ -54,7 +54,7 @@ def pinned(known_hosts: str, fingerprint: str) -> str:
         return f"{line}\n"
     raise Denied(
         f"the server has no SSH key with the fingerprint {printable(fingerprint)}",
-        details=[f"it presents {one}" for one in lines],
+        details=[f"it presents {line}" for line in lines],
         hint="compare the fingerprints with those that the server's operator publishes",
     )
 

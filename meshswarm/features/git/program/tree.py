@@ -59,7 +59,7 @@ def entries_of(listing: bytes) -> list[TreeEntry]:
             raise _refused(path, "is too long")
         modes[path] = int(mode, 8)
         entries.append(TreeEntry(path, modes[path], id_, 0 if size == b"-" else int(size)))
-    if sum(one.size for one in entries) > MAX_BYTES:
+    if sum(entry.size for entry in entries) > MAX_BYTES:
         raise Invalid(f"the files of the commit have more than {MAX_BYTES >> 20} MiB", hint=SMALLER)
     return entries
 

@@ -197,7 +197,7 @@ def surplus(
     Others go once they are old, or with `is_thorough` at once. The least recently used go first.
     """
     total, chosen = sum(file.size for file in files), []
-    for file in sorted(files, key=lambda one: (one.digest in wanted, -one.idle_s)):
+    for file in sorted(files, key=lambda file: (file.digest in wanted, -file.idle_s)):
         is_old = is_thorough or file.idle_s > (SPARE_S if file.is_whole else PARTIAL_S)
         is_spare = is_old and file.digest not in wanted
         if file.digest not in needed and (is_spare or total > limit_bytes):

@@ -62,10 +62,10 @@ class EngineStore:
     async def id_of(self, image: Image) -> str:
         """Return the id that the image has in this engine; empty if the engine lacks it."""
         layers = tuple(layer.digest for layer in image.manifest.layers)
-        for one in image.engine_ids:
-            found = await self.inspect(one)
-            if found is not None and (found.id, found.layers) == (one, layers):
-                return one
+        for engine_id in image.engine_ids:
+            found = await self.inspect(engine_id)
+            if found is not None and (found.id, found.layers) == (engine_id, layers):
+                return engine_id
         return ""
 
     async def present_layers(self, manifest: Manifest) -> int:
@@ -120,7 +120,7 @@ class EngineStore:
         own = self._engine.inspect(self.own_name(image.digest))
         if own is None or own.id != image_id:
             self._engine.tag(image_id, self.own_name(image.digest))
-        for name in (one.name for one in image.names if one.is_current and not one.stack):
+        for name in (name.name for name in image.names if name.is_current and not name.stack):
             holder = self._engine.inspect(name)
             if holder is None or (holder.id != image_id and name in self._names_given(holder)):
                 self._tag(image.digest, image_id, name)
@@ -130,10 +130,10 @@ class EngineStore:
         # `docker ps` shows only the tag if that begins like the id, which may be this digest.
         tag = short(digest).replace(":", "-")
         alias = f"{self._repository}/{repository_of(name).rpartition('/')[2]}:{tag}"
-        for one in (name, alias):
-            found = await self.inspect(one)
+        for candidate in (name, alias):
+            found = await self.inspect(candidate)
             if found is not None and found.id == image_id:
-                return one
+                return candidate
         await self._changes.run(self._tag, digest, image_id, alias)
         return alias
 
@@ -169,8 +169,8 @@ class EngineStore:
         """Copy a blob of an image from the engine into the cache. Returns the problem, if any."""
         async with self._recovering:
             images = await self._looks.run(self._engine.layers)
-            having = [one for one, layers in images.items() if blob.digest in (one, *layers)]
-            having.sort(key=lambda one: len(images[one]))
+            having = [name for name, layers in images.items() if blob.digest in (name, *layers)]
+            having.sort(key=lambda name: len(images[name]))
             problem = "the engine lacks it"
             # A containerd store may have a layer's file only for the base image that it pulled.
             for reference in dict.fromkeys((self.own_name(digest), *having[-1:], *having[:1])):
@@ -199,7 +199,7 @@ class EngineStore:
         if found is not None and found.id in self._engine.used_ids():
             return None
         present = {familiar(name) for name in found.names} if found else set()
-        ours = [one for one in (*self._noted(digest), self.own_name(digest)) if one in present]
+        ours = [name for name in (*self._noted(digest), self.own_name(digest)) if name in present]
         if not is_dry:
             for name in ours:
                 self._engine.untag(name)
@@ -208,7 +208,7 @@ class EngineStore:
 
     def _names_given(self, found: EngineImage) -> list[str]:
         own = [name for name in found.names if name.startswith(f"{self._repository}:")]
-        return [one for name in own for one in self._noted(f"sha256:{name.rpartition(':')[2]}")]
+        return [noted for name in own for noted in self._noted(f"sha256:{name.rpartition(':')[2]}")]
 
     def _record(self, digest: str) -> Path:
         return self._folder / self._cache.files.path(digest).name

@@ -56,7 +56,9 @@ class Transfers:
                     transfer.version = image.version
             return transfer
         if len(self._known) >= MAX_TRANSFERS:
-            self._known = {key: one for key, one in self._known.items() if not one.is_over}
+            self._known = {
+                key: transfer for key, transfer in self._known.items() if not transfer.is_over
+            }
         if len(self._known) >= MAX_TRANSFERS:
             raise Unavailable(f"the node is busy: it receives {MAX_TRANSFERS} images already")
         transfer = self._known[image.digest, loads] = self._transfer(

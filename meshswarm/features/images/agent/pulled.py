@@ -45,9 +45,9 @@ class PulledImages:
     async def expire(self) -> None:
         """Ask a manager which images are needed, and remove those that have expired."""
         files = await self._notes.run(lambda: list(self._folder.glob("?" * 64)))
-        if held := {f"sha256:{one.name}": one for one in files}:
+        if held := {f"sha256:{file.name}": file for file in files}:
             unneeded = (await self._cluster.duties(list(held))).obsolete
-            await self._removals.run(self._expire, files, {held[one] for one in unneeded})
+            await self._removals.run(self._expire, files, {held[digest] for digest in unneeded})
 
     def _expire(self, files: Collection[Path], unneeded: Collection[Path]) -> None:
         oldest_ns = time.time_ns() - UNUSED_DAYS * 86_400 * 10**9
@@ -65,7 +65,7 @@ class PulledImages:
         is_complete = name.endswith(file.name)  # a power cut may have emptied the file
         found = self._engine.inspect(name) if is_complete else None
         # A containerd store lists names with a digest among the tags.
-        if found is not None and all("@" in one for one in found.names):
+        if found is not None and all("@" in name for name in found.names):
             if found.id in self._engine.used_ids():
                 return
             log.info("removing the unused image=%s", name)

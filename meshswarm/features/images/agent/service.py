@@ -93,7 +93,7 @@ class Upkeep:
         files = await self._cache.disk.run(self._cache.files.listed, time.time_ns() / 1e9)
         duties = await self._cluster.duties(await self._store.held())
         whole = {file.digest for file in files if file.is_whole}
-        self._incomplete = [one for one, blobs in duties.pinned.items() if set(blobs) - whole]
+        self._incomplete = [name for name, blobs in duties.pinned.items() if set(blobs) - whole]
         # So the blobs outlast the end of this node's duty, and the next keeper can fetch them.
         pinned = {blob for blobs in duties.pinned.values() for blob in blobs}
         await self._cache.disk.run(self._cache.files.touch, pinned)

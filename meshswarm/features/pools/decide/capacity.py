@@ -89,10 +89,10 @@ class FreeCapacity:
         if not groups:
             return Demand()
         coming = {
-            one.node_id or one.name: imagined(other.spec.offer, one.name)
+            node.node_id or node.name: imagined(other.spec.offer, node.name)
             for _, other in sorted(self._view.node_pools.items())
-            for one in other.state.nodes
-            if one.phase.is_coming
+            for node in other.state.nodes
+            if node.phase.is_coming
         }
         nodes = [*(node for node in self._open if node.id not in coming), *coming.values()]
         loads: dict[NodeId, Load] = {node.id: self._base_load(node) for node in coming.values()}
@@ -123,7 +123,7 @@ class FreeCapacity:
         if job := job_on(view, node.id):
             return f"it runs the job {job}"
         tasks = [
-            one for one in view.tasks_on(node.id) if one.is_live and self._is_placed_alone(one)
+            task for task in view.tasks_on(node.id) if task.is_live and self._is_placed_alone(task)
         ]
         for task in tasks:
             if against := obstacle(view, Slot(number=task.slot, tasks=(task,))):
@@ -133,7 +133,7 @@ class FreeCapacity:
         closed = evolve(node, availability=Availability.DRAIN)
         without = PassState(evolve(view, nodes=view.nodes.set(node.id, closed)), self._now_ms)
         without.loads = self._state.loads
-        packing = _Packing(without, [one for one in self._open if one.id != node.id], {})
+        packing = _Packing(without, [other for other in self._open if other.id != node.id], {})
         for group in self._groups(task for task in tasks if not self._has_successor(task)):
             if packing.place(group, len(group.tasks)):
                 return f"no other node has capacity for its tasks of {group.name}"
@@ -143,7 +143,7 @@ class FreeCapacity:
         """Yield the tasks that wait for a node, and those that stay on a closed node for lack of
         another."""
         view = self._view
-        unplaced = (view.tasks[one] for ids in view.unplaced.values() for one in ids)
+        unplaced = (view.tasks[task_id] for ids in view.unplaced.values() for task_id in ids)
         tasks = [task for task in unplaced if task.status.reason is Reason.NO_SUITABLE_NODE]
         for node in view.nodes.values():
             is_down = node.state is NodeState.DOWN
@@ -198,13 +198,13 @@ class FreeCapacity:
 def sample_of(view: View, pool: NodePool) -> Node | None:
     """Return the pool's newest open node that was added with the present settings."""
     nodes = [
-        view.nodes[one.node_id]
-        for one in pool.state.nodes
-        if one.phase is PoolPhase.RUNNING
-        and one.node_id is not None
-        and one.node_id in view.nodes
-        and one.node_id in view.members
-        and view.members[one.node_id].since_ms >= pool.updated_at_ms
+        view.nodes[node.node_id]
+        for node in pool.state.nodes
+        if node.phase is PoolPhase.RUNNING
+        and node.node_id is not None
+        and node.node_id in view.nodes
+        and node.node_id in view.members
+        and view.members[node.node_id].since_ms >= pool.updated_at_ms
     ]
     return next((node for node in reversed(nodes) if _is_open(node)), None)
 

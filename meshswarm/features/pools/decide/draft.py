@@ -25,33 +25,33 @@ class Draft:
     def __init__(self, view: View, pool: NodePool, now_ms: int) -> None:
         self.view, self.pool, self.spec, self.now_ms = view, pool, pool.spec, now_ms
         self.state = pool.state
-        self.nodes = {one.name: one for one in pool.state.nodes}
+        self.nodes = {node.name: node for node in pool.state.nodes}
         self._events: list[PoolEvent] = []
 
     def in_phase(self, *phases: PoolPhase) -> list[PoolNode]:
         """Return the nodes in these phases, the oldest first."""
-        return [one for one in self.nodes.values() if one.phase in phases]
+        return [node for node in self.nodes.values() if node.phase in phases]
 
-    def row_of(self, one: PoolNode) -> Node | None:
+    def row_of(self, node: PoolNode) -> Node | None:
         """Return the node's row in the cluster; None before it registers and after its removal."""
-        return None if one.node_id is None else self.view.nodes.get(one.node_id)
+        return None if node.node_id is None else self.view.nodes.get(node.node_id)
 
     @property
     def provider_fails(self) -> bool:
         """Return whether a `remove` or the last `list` has failed, or an `add` a short time ago."""
-        is_failing = any(one.attempts for one in self.in_phase(PoolPhase.REMOVING))
+        is_failing = any(node.attempts for node in self.in_phase(PoolPhase.REMOVING))
         return is_failing or bool(self.state.list_error) or self.now_ms < self.state.not_before_ms
 
     def tell(self, event: str, node: str, message: str) -> None:
         """Add an event."""
         self._events.append(PoolEvent(at_ms=self.now_ms, event=event, node=node, message=message))
 
-    def move(self, one: PoolNode, phase: PoolPhase, event: str, message: str) -> None:
+    def move(self, node: PoolNode, phase: PoolPhase, event: str, message: str) -> None:
         """Let the node begin another phase."""
-        self.nodes[one.name] = evolve(one, phase=phase, since_ms=self.now_ms, idle_since_ms=0)
-        self.tell(event, one.name, message)
+        self.nodes[node.name] = evolve(node, phase=phase, since_ms=self.now_ms, idle_since_ms=0)
+        self.tell(event, node.name, message)
 
-    def fail(self, one: PoolNode, why: str) -> None:
+    def fail(self, node: PoolNode, why: str) -> None:
         """Give up a new node, and pause. Nodes that fail during one pause count once."""
         state = evolve(self.state, error=why[:MAX_TEXT])
         if state.not_before_ms <= self.now_ms:
@@ -59,7 +59,7 @@ class Draft:
             state = evolve(state, failures=failures, not_before_ms=self.now_ms + pause_ms(failures))
         self.state = state
         pause = span(state.not_before_ms - self.now_ms)
-        self.move(one, PoolPhase.REMOVING, "failed", f"the pool pauses for {pause}: {why}")
+        self.move(node, PoolPhase.REMOVING, "failed", f"the pool pauses for {pause}: {why}")
 
     def command(self) -> StepPool | None:
         """Return the command that makes these changes; None if there are none."""

@@ -28,31 +28,33 @@ def job_on(view: View, node_id: NodeId) -> str:
     """Return the name of a job that runs on the node; empty if none does."""
     tasks = view.tasks_on(node_id)
     return next(
-        (one.service_name for one in tasks if one.is_live and one.service_id in view.runs), ""
+        (task.service_name for task in tasks if task.is_live and task.service_id in view.runs), ""
     )
 
 
 def check_step(view: View, step: StepPool) -> None:
     """Raise `Conflict` if the step, decided on an older view, gives up a node that has to stay."""
     pool = view.node_pools.get(step.name)
-    before = {one.name: one for one in pool.state.nodes} if pool else {}
-    for one in step.state.nodes:
-        old = before.get(one.name)
-        if old is not None and old.phase is not one.phase:
-            _check_move(view, old, one.phase)
+    before = {member.name: member for member in pool.state.nodes} if pool else {}
+    for node in step.state.nodes:
+        old = before.get(node.name)
+        if old is not None and old.phase is not node.phase:
+            _check_move(view, old, node.phase)
 
 
-def _check_move(view: View, one: PoolNode, phase: PoolPhase) -> None:
-    node = view.nodes.get(one.node_id) if one.node_id else None
+def _check_move(view: View, member: PoolNode, phase: PoolPhase) -> None:
+    node = view.nodes.get(member.node_id) if member.node_id else None
     if node is None or phase not in (PoolPhase.DRAINING, PoolPhase.REMOVING):
         return
     if why := why_node_stays(view, node.id):
-        raise Conflict(f"{one.name} has to stay: {why}")
+        raise Conflict(f"{member.name} has to stay: {why}")
     if phase is PoolPhase.DRAINING:
         if job := job_on(view, node.id):
-            raise Conflict(f"{one.name} has to stay: it runs the job {job}")
-    elif _is_up(node) and not one.phase.is_coming and node.availability is not Availability.DRAIN:
-        raise Conflict(f"{one.name} is {node.state.value}, and not drained")
+            raise Conflict(f"{member.name} has to stay: it runs the job {job}")
+    elif (
+        _is_up(node) and not member.phase.is_coming and node.availability is not Availability.DRAIN
+    ):
+        raise Conflict(f"{member.name} is {node.state.value}, and not drained")
 
 
 def _backups_on(view: View, node: Node) -> str:
@@ -72,14 +74,16 @@ def _volume_group_on(view: View, node: Node) -> str:
 def _backups(view: View) -> list[BackupSpec]:
     """Return the scheduled backups, and those under way, whose job may have changed since."""
     specs = [job.spec.service for job in view.jobs.values()]
-    running = (one for one, run in view.runs.items() if not run.phase.is_over)
-    specs += (view.services[one].spec for one in running if one in view.services)
+    running = (service_id for service_id, run in view.runs.items() if not run.phase.is_over)
+    specs += (
+        view.services[service_id].spec for service_id in running if service_id in view.services
+    )
     return [spec.backup for spec in specs if spec.backup is not None]
 
 
 def _last_image_on(view: View, node: Node) -> str:
     for image in view.images.values():
-        others = (view.nodes.get(one) for one in image.nodes if one != node.id)
+        others = (view.nodes.get(node_id) for node_id in image.nodes if node_id != node.id)
         if node.id in image.nodes and not any(map(_is_up, others)):
             return f"no other node that is up has the image {image.title}"
     return ""

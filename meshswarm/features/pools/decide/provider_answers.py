@@ -43,9 +43,9 @@ def calls_due(pool: NodePool, now_ms: int) -> dict[str, Verb]:
     """Return the call that each node of the pool waits for."""
     verbs = {PoolPhase.ADDING: Verb.ADD, PoolPhase.REMOVING: Verb.REMOVE}
     return {
-        one.name: verbs[one.phase]
-        for one in pool.state.nodes
-        if one.phase in verbs and one.not_before_ms <= now_ms
+        node.name: verbs[node.phase]
+        for node in pool.state.nodes
+        if node.phase in verbs and node.not_before_ms <= now_ms
     }
 
 
@@ -62,43 +62,43 @@ def take_answer(draft: Draft, answer: ProviderAnswer) -> None:
         _take_remove(draft, one, answer.error)
 
 
-def _take_add(draft: Draft, one: PoolNode, error: str) -> None:
-    if error and one.node_id is None:
-        draft.fail(one, ADD_FAILED + error)
+def _take_add(draft: Draft, node: PoolNode, error: str) -> None:
+    if error and node.node_id is None:
+        draft.fail(node, ADD_FAILED + error)
         return
-    draft.nodes[one.name] = evolve(one, phase=PoolPhase.JOINING)
+    draft.nodes[node.name] = evolve(node, phase=PoolPhase.JOINING)
     if error:
-        draft.tell("failed", one.name, f"it has joined and stays, although `add` failed: {error}")
+        draft.tell("failed", node.name, f"it has joined and stays, although `add` failed: {error}")
     else:
-        draft.tell("added", one.name, f"the provider took {span(draft.now_ms - one.since_ms)}")
+        draft.tell("added", node.name, f"the provider took {span(draft.now_ms - node.since_ms)}")
 
 
-def _take_remove(draft: Draft, one: PoolNode, error: str) -> None:
+def _take_remove(draft: Draft, node: PoolNode, error: str) -> None:
     if not error:
-        del draft.nodes[one.name]
-        draft.tell("removed", one.name, f"the pool has {len(draft.nodes)} left")
+        del draft.nodes[node.name]
+        draft.tell("removed", node.name, f"the pool has {len(draft.nodes)} left")
         return
-    pause, why = pause_ms(one.attempts + 1), (REMOVE_FAILED + error)[:MAX_TEXT]
-    draft.nodes[one.name] = evolve(
-        one, attempts=one.attempts + 1, not_before_ms=draft.now_ms + pause, error=why
+    pause, why = pause_ms(node.attempts + 1), (REMOVE_FAILED + error)[:MAX_TEXT]
+    draft.nodes[node.name] = evolve(
+        node, attempts=node.attempts + 1, not_before_ms=draft.now_ms + pause, error=why
     )
-    draft.tell("failed", one.name, f"next attempt in {span(pause)}: {why}")
+    draft.tell("failed", node.name, f"next attempt in {span(pause)}: {why}")
 
 
 def _take_list(draft: Draft, answer: ProviderAnswer) -> None:
     state = draft.state
     error, unknown = LIST_FAILED + answer.error, state.unknown
     if not answer.error:
-        settled = {one.name for one in answer.before if one.phase is PoolPhase.RUNNING}
+        settled = {member.name for member in answer.before if member.phase is PoolPhase.RUNNING}
         omitted = [
-            one.name
-            for one in draft.in_phase(PoolPhase.RUNNING)
-            if one.name in settled - answer.listed
-            and (node := draft.row_of(one)) is not None
+            member.name
+            for member in draft.in_phase(PoolPhase.RUNNING)
+            if member.name in settled - answer.listed
+            and (node := draft.row_of(member)) is not None
             and node.state is NodeState.READY
         ]
         error = f"`list` omits running nodes: {named(omitted)}" if omitted else ""
-        known = {one.name for one in answer.before} | draft.nodes.keys()
+        known = {member.name for member in answer.before} | draft.nodes.keys()
         unknown = tuple(sorted(answer.listed - known))[:MAX_POOL_NODES]
     if error and state.list_error.startswith(LIST_FAILED) and answer.error:
         error = state.list_error  # errors with a time or a request id would fill the log

@@ -66,10 +66,12 @@ def decide_pool(
     for answer in answers:
         take_answer(draft, answer)
     demand, notes = capacity.demand(pool), dict[str, str]()
-    for one in list(draft.nodes.values()):
-        notes[one.name] = _follow(draft, capacity, demand, one, leading_ms)
+    for node in list(draft.nodes.values()):
+        notes[node.name] = _follow(draft, capacity, demand, node, leading_ms)
     # Demand was counted with the nodes as they were, so it is outdated once one has changed.
-    is_settled = all(draft.nodes.get(one.name, one).phase is one.phase for one in pool.state.nodes)
+    is_settled = all(
+        draft.nodes.get(member.name, member).phase is member.phase for member in pool.state.nodes
+    )
     why = _grow(draft, demand) if is_settled else ""
     if is_settled:
         notes |= _shrink(draft)
@@ -77,72 +79,80 @@ def decide_pool(
 
 
 def _follow(
-    draft: Draft, capacity: FreeCapacity, demand: Demand, one: PoolNode, leading_ms: int
+    draft: Draft, capacity: FreeCapacity, demand: Demand, member: PoolNode, leading_ms: int
 ) -> str:
     """Move the node to its next phase if that is due, and return what it waits for."""
-    if one.phase is PoolPhase.REMOVING:
-        left = span(max(0, one.not_before_ms - draft.now_ms))
-        return f"next attempt in {left}: {one.error}" if one.error else "the provider removes it"
-    node = draft.row_of(one)
-    kept = why_node_stays(draft.view, one.node_id) if one.node_id else ""
-    if one.phase.is_coming:
-        return _follow_coming(draft, one, node, is_kept=bool(kept))
+    if member.phase is PoolPhase.REMOVING:
+        left = span(max(0, member.not_before_ms - draft.now_ms))
+        return (
+            f"next attempt in {left}: {member.error}" if member.error else "the provider removes it"
+        )
+    node = draft.row_of(member)
+    kept = why_node_stays(draft.view, member.node_id) if member.node_id else ""
+    if member.phase.is_coming:
+        return _follow_coming(draft, member, node, is_kept=bool(kept))
     if node is None or node.state is NodeState.DOWN:
-        return _follow_lost(draft, one, node, kept, leading_ms)
-    if one.phase is PoolPhase.DRAINING:
-        return _follow_drain(draft, one, node, kept or _why_wanted(draft, capacity, demand, node))
+        return _follow_lost(draft, member, node, kept, leading_ms)
+    if member.phase is PoolPhase.DRAINING:
+        return _follow_drain(
+            draft, member, node, kept or _why_wanted(draft, capacity, demand, node)
+        )
     why = kept or _why_closed(node) or _why_wanted(draft, capacity, demand, node)
-    draft.nodes[one.name] = evolve(
-        one, idle_since_ms=0 if why else one.idle_since_ms or draft.now_ms, seems_cut_off=False
+    draft.nodes[member.name] = evolve(
+        member,
+        idle_since_ms=0 if why else member.idle_since_ms or draft.now_ms,
+        seems_cut_off=False,
     )
     return why
 
 
-def _follow_coming(draft: Draft, one: PoolNode, node: Node | None, *, is_kept: bool) -> str:
-    took = span(draft.now_ms - one.since_ms)
+def _follow_coming(draft: Draft, member: PoolNode, node: Node | None, *, is_kept: bool) -> str:
+    took = span(draft.now_ms - member.since_ms)
     if node is not None and (node.state is NodeState.READY or draft.view.tasks_on(node.id)):
         has = node.description.resources
         sizes = f"{has.nano_cpus / 1e9:g} CPUs and {has.memory_bytes >> 20} MiB"
-        draft.move(one, PoolPhase.RUNNING, "ready", f"after {took}, with {sizes}")
+        draft.move(member, PoolPhase.RUNNING, "ready", f"after {took}, with {sizes}")
         draft.state = evolve(draft.state, failures=0, error="", not_before_ms=0)
         return ""
-    if one.node_id is not None:
+    if member.node_id is not None:
         what = "it has joined, but is not ready"
-    elif one.phase is PoolPhase.JOINING:
+    elif member.phase is PoolPhase.JOINING:
         what = "the provider has added it, but it has not joined"
     else:
         what = "the provider has not added it"
-    if draft.now_ms - one.since_ms >= draft.spec.join_ms and not is_kept:
-        draft.fail(one, f"{what} after {took}")
+    if draft.now_ms - member.since_ms >= draft.spec.join_ms and not is_kept:
+        draft.fail(member, f"{what} after {took}")
     return f"{what} yet"
 
 
-def _follow_lost(draft: Draft, one: PoolNode, node: Node | None, kept: str, leading_ms: int) -> str:
+def _follow_lost(
+    draft: Draft, member: PoolNode, node: Node | None, kept: str, leading_ms: int
+) -> str:
     """Remove the host of a node that has left the cluster, or that has been down for long."""
     tasks = draft.view.tasks_on(node.id) if node else ()
     for task in tasks:
         if not task.status.state.is_terminal and running_spec(draft.view, task).stop_after_s:
             kept = kept or f"it may still run {task.service_name}, which must not run twice"
-    draft.nodes[one.name] = evolve(one, idle_since_ms=0)
-    if one.phase is PoolPhase.DRAINING and node is not None:
-        draft.move(one, PoolPhase.RUNNING, "kept", "it went down while it was drained")
+    draft.nodes[member.name] = evolve(member, idle_since_ms=0)
+    if member.phase is PoolPhase.DRAINING and node is not None:
+        draft.move(member, PoolPhase.RUNNING, "kept", "it went down while it was drained")
     elif kept:
         return f"it is down, but {kept}"
     elif node is None:
-        draft.move(one, PoolPhase.REMOVING, "removing", "it has left the cluster")
+        draft.move(member, PoolPhase.REMOVING, "removing", "it has left the cluster")
     elif node.availability is not Availability.ACTIVE:
         return f"it is down, but a user has set it to {node.availability.value}"
-    elif why := why_host_stays(draft, one.name, node, leading_ms):
+    elif why := why_host_stays(draft, member.name, node, leading_ms):
         return why
     else:
         down = span(draft.now_ms - node.since_ms)
-        draft.move(one, PoolPhase.REMOVING, "removing", f"it has been down for {down}")
+        draft.move(member, PoolPhase.REMOVING, "removing", f"it has been down for {down}")
     return ""
 
 
-def _follow_drain(draft: Draft, one: PoolNode, node: Node, wanted: str) -> str:
+def _follow_drain(draft: Draft, member: PoolNode, node: Node, wanted: str) -> str:
     left = sum(not task.status.state.is_terminal for task in draft.view.tasks_on(node.id))
-    took_ms = draft.now_ms - one.since_ms
+    took_ms = draft.now_ms - member.since_ms
     if node.availability is not Availability.DRAIN:
         wanted = "a user has ended the drain"
     elif len(_open(draft)) < draft.spec.min_nodes:
@@ -150,9 +160,9 @@ def _follow_drain(draft: Draft, one: PoolNode, node: Node, wanted: str) -> str:
     elif left and took_ms >= DRAIN_MS:
         wanted = wanted or f"{_tasks(left)} did not leave within {span(DRAIN_MS)}"
     if wanted:
-        draft.move(one, PoolPhase.RUNNING, "kept", wanted)
+        draft.move(member, PoolPhase.RUNNING, "kept", wanted)
     elif not left:
-        draft.move(one, PoolPhase.REMOVING, "removing", f"it was drained in {span(took_ms)}")
+        draft.move(member, PoolPhase.REMOVING, "removing", f"it was drained in {span(took_ms)}")
     return wanted or f"{_tasks(left)} still to leave"
 
 
@@ -206,7 +216,9 @@ def _grow(draft: Draft, demand: Demand) -> str:
 
 def _leftovers(draft: Draft) -> int:
     """Return the number of failed attempts whose hosts the provider fails to remove."""
-    return sum(one.attempts > 0 and not one.node_id for one in draft.in_phase(PoolPhase.REMOVING))
+    return sum(
+        node.attempts > 0 and not node.node_id for node in draft.in_phase(PoolPhase.REMOVING)
+    )
 
 
 def _new_name(draft: Draft) -> str:
@@ -220,22 +232,24 @@ def _new_name(draft: Draft) -> str:
 
 def _shrink(draft: Draft) -> dict[str, str]:
     """Drain the idle node with the fewest tasks if that is due. Returns why idle nodes stay."""
-    idle = [one for one in draft.in_phase(PoolPhase.RUNNING) if one.idle_since_ms]
-    tasks = {one.name: _live_on(draft, one) for one in idle}
+    idle = [member for member in draft.in_phase(PoolPhase.RUNNING) if member.idle_since_ms]
+    tasks = {member.name: _live_on(draft, member) for member in idle}
     notes, held = dict[str, str](), _why_held(draft)
-    for one in sorted(idle, key=lambda one: (tasks[one.name], one.idle_since_ms, one.name)):
-        idle_ms = draft.now_ms - one.idle_since_ms
-        notes[one.name] = f"idle for {span(idle_ms)}"
+    for node in sorted(
+        idle, key=lambda member: (tasks[member.name], member.idle_since_ms, member.name)
+    ):
+        idle_ms = draft.now_ms - node.idle_since_ms
+        notes[node.name] = f"idle for {span(idle_ms)}"
         if held:
-            notes[one.name] += f", but {held}"
+            notes[node.name] += f", but {held}"
         elif idle_ms < draft.spec.idle_ms and not _surplus(draft):
-            notes[one.name] += f" of {span(draft.spec.idle_ms)}"
+            notes[node.name] += f" of {span(draft.spec.idle_ms)}"
         else:
             why = f"the pool's maximum is {draft.spec.max_nodes}"
-            why = notes[one.name] if idle_ms >= draft.spec.idle_ms else why
-            message = f"{why}, with {_tasks(tasks[one.name])} to move"
-            draft.move(one, PoolPhase.DRAINING, "draining", message)
-            held = f"{one.name} goes first"
+            why = notes[node.name] if idle_ms >= draft.spec.idle_ms else why
+            message = f"{why}, with {_tasks(tasks[node.name])} to move"
+            draft.move(node, PoolPhase.DRAINING, "draining", message)
+            held = f"{node.name} goes first"
     return notes
 
 
@@ -244,24 +258,26 @@ def _why_held(draft: Draft) -> str:
     if len(_open(draft)) <= draft.spec.min_nodes:
         return f"the pool's minimum is {draft.spec.min_nodes}"
     for _, pool in sorted(draft.view.node_pools.items()):  # two drains count on the same capacity
-        for one in pool.state.nodes:
-            if one.phase is PoolPhase.DRAINING:
-                return f"{one.name} goes first"
+        for node in pool.state.nodes:
+            if node.phase is PoolPhase.DRAINING:
+                return f"{node.name} goes first"
     return PROVIDER_FAILS if draft.provider_fails else ""
 
 
 def _open(draft: Draft) -> list[PoolNode]:
     """Return the running nodes that take tasks."""
     running = draft.in_phase(PoolPhase.RUNNING)
-    return [one for one in running if (node := draft.row_of(one)) and not _why_closed(node)]
+    return [
+        member for member in running if (node := draft.row_of(member)) and not _why_closed(node)
+    ]
 
 
 def _surplus(draft: Draft) -> bool:
     return len(draft.in_phase(PoolPhase.RUNNING, PoolPhase.DRAINING)) > draft.spec.max_nodes
 
 
-def _live_on(draft: Draft, one: PoolNode) -> int:
-    tasks = draft.view.tasks_on(one.node_id) if one.node_id else ()
+def _live_on(draft: Draft, node: PoolNode) -> int:
+    tasks = draft.view.tasks_on(node.node_id) if node.node_id else ()
     return sum(task.is_live and task.slot > 0 for task in tasks)
 
 

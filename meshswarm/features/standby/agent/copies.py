@@ -105,7 +105,7 @@ class Copies:
                 asked[row.id] = copy, Holding(revision=row.revision, snapshots=have)
         if not asked:
             return
-        poll = Poll(node_id=self._me, groups={key: one for key, (_, one) in asked.items()})
+        poll = Poll(node_id=self._me, groups={key: holding for key, (_, holding) in asked.items()})
         try:
             link, polled_ms = await self._reach(primary), self._boot_ms()
             reply = await link.call(POLL, codec.unstructure(poll), timeout_s=SILENCE_S)
@@ -249,7 +249,7 @@ class Copies:
             return "" if self._awaits_primary(row) else decide.newest_copy(row, have)
         if takeover is None or takeover.kind is not TakeoverKind.PLANNED or self.unfit():
             return ""
-        needed = {takeover.snapshot, *(one.name for one in row.kept if one.is_taken)}
+        needed = {takeover.snapshot, *(snapshot.name for snapshot in row.kept if snapshot.is_taken)}
         return takeover.snapshot if takeover.target == self._me and needed <= have else ""
 
     def _awaits_primary(self, row: VolumeGroup) -> bool:

@@ -61,7 +61,9 @@ class OverlayDatagrams:
 
     def take(self, groups: Sequence[GroupAssignment]) -> None:
         """Note the nodes of all volume groups that concern this node."""
-        peers = sorted({peer for one in groups for peer in one.peers}, key=lambda p: p.public_key)
+        peers = sorted(
+            {peer for group in groups for peer in group.peers}, key=lambda p: p.public_key
+        )
         if peers != self._peers:
             self._know(peers)
             self._is_changed.set()
@@ -69,8 +71,8 @@ class OverlayDatagrams:
     def _know(self, peers: list[GroupPeer]) -> None:
         self._peers, secret = peers, raw(self._keys.secret)
         self._ways = {
-            node_id_of(one.public_key): (one.address, PairBox(secret, raw(one.public_key)))
-            for one in peers
+            node_id_of(peer.public_key): (peer.address, PairBox(secret, raw(peer.public_key)))
+            for peer in peers
         }
         self._address = self._ways.pop(self._keys.id, ("", None))[0]
         self._need_overlay(bool(self._ways))

@@ -60,13 +60,16 @@ async def stand_in(
         promises.ask()
         await asyncio.sleep(ROUND_S)
         tasks = [
-            evolve(one, until_ms=max(one.until_ms, promises.renewed_ms.get(key, 0) + one.lease_ms))
+            evolve(
+                leased,
+                until_ms=max(leased.until_ms, promises.renewed_ms.get(key, 0) + leased.lease_ms),
+            )
             for key, some in charge.tasks.items()
-            for one in some
-            if not fence.has_cut(one.task_id)
+            for leased in some
+            if not fence.has_cut(leased.task_id)
         ]
         is_asked = any(promises.binding_ms(key) for key in charge.rows)
-        if not is_asked and all(one.until_ms <= boot_ms() for one in tasks):
+        if not is_asked and all(leased.until_ms <= boot_ms() for leased in tasks):
             return
         try:
             await fence.hold(tasks, ())

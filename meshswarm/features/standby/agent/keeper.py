@@ -157,14 +157,14 @@ class GroupKeeper:
     def take(self, groups: Sequence[GroupAssignment]) -> None:
         """Note all volume groups that concern this node, as a manager has sent them."""
         self._starts.take(groups)
-        self.spare = [(one.row.id, epoch) for one in groups for epoch in one.spare_epochs]
+        self.spare = [(group.row.id, epoch) for group in groups for epoch in group.spare_epochs]
         # the others are only checked
-        groups = [one for one in groups if one.row.concerns(self._me)]
-        self._latest = {one.row.id: one.row for one in groups}
+        groups = [group for group in groups if group.row.concerns(self._me)]
+        self._latest = {group.row.id: group.row for group in groups}
         self._news.set()
         self._seizures.set()
         self.on_groups(groups)
-        images = tuple(dict.fromkeys(image for one in groups for image in one.images))
+        images = tuple(dict.fromkeys(image for group in groups for image in group.images))
         if images != self._images:
             self._images = images
             self._new_images.set()
@@ -260,11 +260,13 @@ class GroupKeeper:
                 wanted["server", group_id] = phase, partial(copies.keep_following, group_id, nudge)
             elif is_standby and not row.is_lost:
                 # A poll from before a planned takeover may hang, and must not delay it.
-                hurried = tuple(one.id for one in self._polled(row.primary) if one.takeover)
+                hurried = tuple(
+                    polled.id for polled in self._polled(row.primary) if polled.takeover
+                )
                 wanted["polls", row.primary] = hurried, partial(self._keep_polling, row.primary)
-        for group_id, one in sorted(self._starts.groups.items()):
-            checked = one.specs, one.row.volumes
-            wanted["start check", group_id] = checked, partial(self._starts.keep_checking, one)
+        for group_id, group in sorted(self._starts.groups.items()):
+            checked = group.specs, group.row.volumes
+            wanted["start check", group_id] = checked, partial(self._starts.keep_checking, group)
         return wanted
 
     def _nudge_all(self) -> None:
@@ -380,14 +382,16 @@ class GroupKeeper:
             self._seizures.clear()
             if not (reports := self._unfenced()):
                 continue
-            binding_ms = max(binding_of(self._latest[one.id]) for one in reports)
+            binding_ms = max(binding_of(self._latest[report.id]) for report in reports)
             renewals = self._agent.supervisor.renewals
             is_cut = renewals is not None and await renewals.renew()
             cut_ms = self._boot_ms()
             await asyncio.sleep(binding_ms / 1_000)
-            while reports := [one for one in reports if one in self._unfenced()]:
-                for one in reports:
-                    await self._propose(evolve(one, cut_ago_ms=(self._boot_ms() - cut_ms) * is_cut))
+            while reports := [report for report in reports if report in self._unfenced()]:
+                for report in reports:
+                    await self._propose(
+                        evolve(report, cut_ago_ms=(self._boot_ms() - cut_ms) * is_cut)
+                    )
                 await asyncio.sleep(ASK_S)
 
     def _unfenced(self) -> list[ReportFenced]:
@@ -441,7 +445,7 @@ class GroupKeeper:
                 await asyncio.sleep(POLL_S)
             else:
                 self._saved = rows
-        alone = (decide.without_standby(one, self._me) for one in (self._saved, self._latest))
+        alone = (decide.without_standby(groups, self._me) for groups in (self._saved, self._latest))
         self._unlimited = set.intersection(*alone)
         if self._latest != self._saved:
             asyncio.get_running_loop().call_later(POLL_S, self._news.set)

@@ -65,7 +65,7 @@ class Primaries:
                 await set_up(self._pool, row)
                 self.prepared[row.id] = row.revision
             have = (await self._pool.contents(row.id)).snapshots
-            due = [one.name for one in row.kept if not one.is_taken]
+            due = [snapshot.name for snapshot in row.kept if not snapshot.is_taken]
             for name in (name for name in due if name not in have):
                 await self._pool.snapshot(row.id, name)
             number, last = await self._last_snapshot(row)
@@ -74,7 +74,9 @@ class Primaries:
             raise self._refusals[row.id].with_traceback(None)
         if row.is_ready and not (row.obstacle or due or last):
             return None
-        kept = tuple(one.name for one in row.kept if one.name in have or one.name in due)
+        kept = tuple(
+            snapshot.name for snapshot in row.kept if snapshot.name in have or snapshot.name in due
+        )
         return ReportPrimary(
             id=row.id,
             node_id=self._me,
@@ -98,7 +100,7 @@ class Primaries:
 
     async def _take(self, row: VolumeGroup) -> str:
         have = (await self._pool.contents(row.id)).snapshots
-        number = 1 + max((order_of(one)[1] for one in have), default=0)
+        number = 1 + max((order_of(snapshot)[1] for snapshot in have), default=0)
         name = snapshot_name(row.revision, number, self._wall_ms())
         await self._pool.snapshot(row.id, name)
         return name
@@ -108,7 +110,7 @@ class Primaries:
         them, so that a stuck standby cannot fill it."""
         have, parents = (await self._pool.contents(row.id)).snapshots, self._parents[row.id]
         self._parents[row.id] = {
-            one.node_id: parents.get(one.node_id, have) for one in row.standbys
+            standby.node_id: parents.get(standby.node_id, have) for standby in row.standbys
         }
         needed = {name for name in have if self._sending[row.id, name]}
         needed.add(self._last.get(row.id, (0, ""))[1] if row.takeover else "")
@@ -135,9 +137,11 @@ class Primaries:
             row = self._served(group_id, poll.node_id)
             if row is not None and row.revision == holding.revision:
                 have = (await self._pool.contents(group_id)).snapshots
-                own = (one for one in have if order_of(one)[0] == row.revision)
+                own = (snapshot for snapshot in have if order_of(snapshot)[0] == row.revision)
                 newest[group_id] = max(own, key=order_of, default="")
-        changed = await self._pool.changed({key: one for key, one in newest.items() if one})
+        changed = await self._pool.changed(
+            {key: snapshot for key, snapshot in newest.items() if snapshot}
+        )
         listings: dict[str, Listing] = {}
         for group_id, name in newest.items():
             current = "" if group_id in changed else name
@@ -206,7 +210,9 @@ async def set_up(pool: LivePool, row: VolumeGroup) -> None:
     if found.epoch != row.epoch and (row.names or row.started_epoch):
         await _begin(pool, row, found)
     if row.started_epoch < row.epoch:  # a kept snapshot may have volumes that have left since
-        had = {name for one in row.kept if one.name == row.base for name in one.names}
+        had = {
+            name for snapshot in row.kept if snapshot.name == row.base for name in snapshot.names
+        }
         for name in sorted(had - row.volumes):
             await pool.release(row.id, name, keeps=False)
     for name, change in row.changes.items():

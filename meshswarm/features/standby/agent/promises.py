@@ -93,7 +93,7 @@ class Promises:
         """Ask the standbys of this node's volume groups for their promises."""
         rows, now_ms = self._rows(), self._boot_ms()
         own = [row for _, row in sorted(rows.items()) if row.primary == self._me]
-        keys = {(row.id, row.epoch, one.node_id) for row in own for one in row.standbys}
+        keys = {(row.id, row.epoch, standby.node_id) for row in own for standby in row.standbys}
         self._answered_ms = {key: ms for key, ms in self._answered_ms.items() if key in keys}
         self._heard_ms = {key: ms for key, ms in self._heard_ms.items() if key in rows}
         self._promised_ms = {key: ms for key, ms in self._promised_ms.items() if key in rows}
@@ -102,7 +102,9 @@ class Promises:
         self.renewed_ms |= {row.id: now_ms for row in own if not row.standbys}
         self.renewed_ms |= {row.id: now_ms for row in own if self.is_vital() and not row.is_lost}
         for node_id in sorted({node_id for _, _, node_id in keys}):
-            epochs = sorted((group_id, epoch) for group_id, epoch, one in keys if one == node_id)
+            epochs = sorted(
+                (group_id, epoch) for group_id, epoch, other in keys if other == node_id
+            )
             for at in range(0, len(epochs), GROUPS_AT_ONCE):
                 some = dict(epochs[at : at + GROUPS_AT_ONCE])
                 question = Question(
@@ -175,7 +177,9 @@ class Promises:
         for row in (row for row in rows if row.standby(standby)):
             key = row.id, row.epoch, standby
             self._answered_ms[key] = max(answer.asked_ms, self._answered_ms.get(key, 0))
-            each = [self._answered_ms.get((row.id, row.epoch, one.node_id)) for one in row.standbys]
+            each = [
+                self._answered_ms.get((row.id, row.epoch, other.node_id)) for other in row.standbys
+            ]
             if None not in each:
-                renewed_ms = min(one for one in each if one is not None)
+                renewed_ms = min(address for address in each if address is not None)
                 self.renewed_ms[row.id] = max(renewed_ms, self.renewed_ms.get(row.id, 0))

@@ -35,8 +35,10 @@ class StartChecks:
 
     def take(self, groups: Sequence[GroupAssignment]) -> None:
         """Note all volume groups that a manager has sent."""
-        due = (one for one in groups if one.specs or self._me in one.row.start_obstacles)
-        self.groups = {one.row.id: one for one in due if self._check is not None}
+        due = (group for group in groups if group.specs or self._me in group.row.start_obstacles)
+        self.groups = {
+            assignment.row.id: assignment for assignment in due if self._check is not None
+        }
 
     def holds_back(self, report: ReportStandby) -> bool:
         """Return whether the report would call a new copy complete before the check has ended.
@@ -49,28 +51,30 @@ class StartChecks:
         is_new = known is not None and known.state is CopyState.COPYING is not report.state
         return is_new and not report.snapshot
 
-    async def keep_checking(self, one: GroupAssignment) -> None:
+    async def keep_checking(self, assignment: GroupAssignment) -> None:
         """Check one version of a volume group's services until cancelled."""
         assert self._check is not None, "a node without the check takes no volume groups"
-        group_id = one.row.id
+        group_id = assignment.row.id
         try:
             while True:
                 try:
-                    obstacle = (await self._check(one.specs, one.row.volumes))[:MAX_MESSAGE]
+                    obstacle = (await self._check(assignment.specs, assignment.row.volumes))[
+                        :MAX_MESSAGE
+                    ]
                 except Unavailable:  # the copy's own report says that the engine does not answer
-                    self._checked[group_id] = one.specs
+                    self._checked[group_id] = assignment.specs
                     await asyncio.sleep(RETRY_S)
                     continue
                 for _ in range(CHECK_AGAIN_S // RETRY_S):
                     await self._report(group_id, obstacle)
-                    self._checked[group_id] = one.specs
+                    self._checked[group_id] = assignment.specs
                     await asyncio.sleep(RETRY_S)
         except asyncio.CancelledError:
             self._checked.pop(group_id, None)
             raise
         except Exception:
             # a fault of the check must not keep the copy unused
-            self._checked[group_id] = one.specs
+            self._checked[group_id] = assignment.specs
             raise
 
     async def _report(self, group_id: str, obstacle: str) -> None:

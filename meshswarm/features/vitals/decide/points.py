@@ -24,13 +24,15 @@ def points_of(
 ) -> Iterator[tuple[str, Point]]:
     """Yield a point for `node/NAME` and `service/NAME`. `answers` are by the ids of both."""
     span_s = max(1.0, (now.at_ms - before.at_ms) / 1_000)
-    released = {key for key, one in view.rollouts.items() if one.started_at_ms > before.at_ms}
+    released = {
+        key for key, rollout in view.rollouts.items() if rollout.started_at_ms > before.at_ms
+    }
     switched = {
         subject
         for row in view.volume_sets.values()
-        for one in row.history
-        if one.at_ms > before.at_ms
-        for subject in (one.source, one.target, *map(view.service_ids.get, row.services))
+        for switch in row.history
+        if switch.at_ms > before.at_ms
+        for subject in (switch.source, switch.target, *map(view.service_ids.get, row.services))
     }
 
     def point(key: str, cores: float | None, memory: float | None, tasks: Sequence[Task]) -> Point:
@@ -41,7 +43,7 @@ def points_of(
             memory_bytes=memory,
             requests=counts.requests / span_s,
             errors=counts.errors / span_s,
-            has_release=any(one.is_live and one.service_id in released for one in tasks),
+            has_release=any(task.is_live and task.service_id in released for task in tasks),
             has_takeover=key in switched,
         )
 
@@ -56,7 +58,7 @@ def points_of(
         for task in view.tasks_on(node.id):
             if last and task.id in last.tasks:
                 uses[task.id] = _cores(task, first, last, span_s), last.tasks[task.id].memory_bytes
-    for service in (one for one in view.sorted_services() if not one.spec.mode.is_job):
+    for service in (service for service in view.sorted_services() if not service.spec.mode.is_job):
         tasks = view.tasks_of(service.id)
         own = [uses[task.id] for task in tasks if task.id in uses]
         running = sum(task.is_live and task.is_healthy for task in tasks)

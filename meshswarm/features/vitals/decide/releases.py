@@ -69,7 +69,9 @@ class Comparison:
         is_sure = self.new.errors >= ENOUGH / 2 and self.deviation > SURE * math.sqrt(self.variance)
         if not is_sure or self.excess < WORSE * self.new.requests:
             return ""
-        new, old = (f"{one.errors:.0f} of {one.requests:.0f}" for one in (self.new, self.old))
+        new, old = (
+            f"{counts.errors:.0f} of {counts.requests:.0f}" for counts in (self.new, self.old)
+        )
         return f"the new version failed {new} requests, and the old one {old}"
 
 
@@ -110,9 +112,9 @@ def gathered(
     """Return the evidence with what was counted in the last `span_s`, by revision."""
     tasks = [task for task in view.tasks_of(service.id) if task.is_live and task.is_healthy]
     endpoints = [one for task in tasks if (one := endpoint_of(view, task))]
-    serving = frozenset(one.revision for one in chosen(endpoints) or tasks)
+    serving = frozenset(task.revision for task in chosen(endpoints) or tasks)
     has_started = any(
-        one.revision == service.revision and one.status.health is Health.HEALTHY for one in tasks
+        task.revision == service.revision and task.status.health is Health.HEALTHY for task in tasks
     )
     if has_started or known.new.requests or known.compared.new.requests:
         counts = _with_bad_gateways(counts)
@@ -125,7 +127,9 @@ def gathered(
     is_shared = serving == known.serving and (is_mixed or known.alone_s >= LEAVE_S)
     known = evolve(known, alone_s=_alone_s(view, service, serving, known.alone_s + span_s))
     fresh = total(x for k, x in counts.items() if k == service.revision or (is_shared and k == 0))
-    others = total(one for key, one in counts.items() if key not in (CLIENTS, 0, service.revision))
+    others = total(
+        count for key, count in counts.items() if key not in (CLIENTS, 0, service.revision)
+    )
     is_checked = known.is_checked or bool(fresh.passing or fresh.failing)
     fresh = fresh if _is_telling(view, service, serving) else Counts()
     new, old, compared = total([known.new, fresh]), total([known.old, others]), known.compared
@@ -148,7 +152,7 @@ def gathered(
 def _running(view: View, service: Service) -> set[int]:
     """Return the revisions of all running tasks. The entry may still use one that is stopping."""
     tasks = view.tasks_of(service.id)
-    return {one.revision for one in tasks if one.status.state is TaskState.RUNNING}
+    return {task.revision for task in tasks if task.status.state is TaskState.RUNNING}
 
 
 def _alone_s(view: View, service: Service, serving: frozenset[int], since_s: float) -> float:
@@ -160,11 +164,13 @@ def _alone_s(view: View, service: Service, serving: frozenset[int], since_s: flo
 
 def _with_bad_gateways(counts: Mapping[int, Counts]) -> dict[int, Counts]:
     """Count attempts with 502 as errors, as far as no retry has hidden them from the clients."""
-    attempts = total(one for key, one in counts.items() if key != CLIENTS)
+    attempts = total(count for key, count in counts.items() if key != CLIENTS)
     seen = counts.get(CLIENTS, Counts()).errors - attempts.errors
     share = min(1.0, max(0.0, seen) / max(1.0, attempts.unreached))
-    more = {key: share * one.unreached for key, one in counts.items()}
-    return {k: total([one, Counts(requests=more[k], errors=more[k])]) for k, one in counts.items()}
+    more = {key: share * count.unreached for key, count in counts.items()}
+    return {
+        k: total([count, Counts(requests=more[k], errors=more[k])]) for k, count in counts.items()
+    }
 
 
 def verdict(view: View, service: Service, known: Evidence) -> JudgeRollout | None:
@@ -206,10 +212,10 @@ def _since_and_before(compared: Comparison) -> str:
 def _is_telling(view: View, service: Service, serving: frozenset[int]) -> bool:
     """Return whether errors can be blamed on new tasks. Without answers of old tasks to compare
     with, another service of the stack that is down, or was just stopped, may explain them."""
-    others = (one for one in view.services_of(service.spec.stack or "") if one is not service)
+    others = (other for other in view.services_of(service.spec.stack or "") if other is not service)
     is_compared = len(serving) > 1 and not has_option(service.spec, "sticky")
     lately_ms = view.rollouts[service.id].started_at_ms - 1_000 * MINUTE_S
     return is_compared or not any(
-        is_down(view, one) or (is_stopped(one.spec) and one.updated_at_ms > lately_ms)
-        for one in others
+        is_down(view, other) or (is_stopped(other.spec) and other.updated_at_ms > lately_ms)
+        for other in others
     )

@@ -36,20 +36,20 @@ class Interval(NamedTuple):
 
 def total(parts: Iterable[Counts], less: Counts = Counts()) -> Counts:  # noqa: B008 - it is frozen
     """Return the sum of these counts, minus the counters of `less`."""
-    signed = [*((1, one) for one in parts), (-1, evolve(less, passing=0, failing=0))]
+    signed = [*((1, part) for part in parts), (-1, evolve(less, passing=0, failing=0))]
     buckets: dict[float, float] = defaultdict(float)
-    for sign, one in signed:
-        for bound, number in one.buckets:
+    for sign, counts in signed:
+        for bound, number in counts.buckets:
             buckets[bound] += sign * number
     return Counts(
-        requests=sum(sign * one.requests for sign, one in signed),
-        errors=sum(sign * one.errors for sign, one in signed),
-        unknown=sum(sign * one.unknown for sign, one in signed),
-        unreached=sum(sign * one.unreached for sign, one in signed),
-        timed=sum(sign * one.timed for sign, one in signed),
+        requests=sum(sign * counts.requests for sign, counts in signed),
+        errors=sum(sign * counts.errors for sign, counts in signed),
+        unknown=sum(sign * counts.unknown for sign, counts in signed),
+        unreached=sum(sign * counts.unreached for sign, counts in signed),
+        timed=sum(sign * counts.timed for sign, counts in signed),
         buckets=tuple(sorted(buckets.items())),
-        passing=sum(one.passing for _, one in signed),
-        failing=sum(one.failing for _, one in signed),
+        passing=sum(counts.passing for _, counts in signed),
+        failing=sum(counts.failing for _, counts in signed),
     )
 
 
@@ -64,11 +64,11 @@ def growth(before: Counters, now: Counters) -> Iterator[tuple[ServiceId, int, Co
 def remembered(past: Sequence[Interval], new: Interval) -> list[Interval]:
     """Return the last minute, and as much of the time before as `ENOUGH` requests need."""
     kept, requests = [new], new.counts.requests
-    for one in reversed(past):
-        age_s = new.ended_s - one.ended_s
-        if age_s < MINUTE_S or (one.counts.requests and requests < ENOUGH and age_s < MEMORY_S):
-            kept.append(one)
-            requests += one.counts.requests
+    for sample in reversed(past):
+        age_s = new.ended_s - sample.ended_s
+        if age_s < MINUTE_S or (sample.counts.requests and requests < ENOUGH and age_s < MEMORY_S):
+            kept.append(sample)
+            requests += sample.counts.requests
     return kept[::-1]
 
 
@@ -77,18 +77,18 @@ def baseline(past: Sequence[Interval]) -> Counts:
 
     These are the last minute's, or only the latest if more of them fail: an outage has just begun.
     """
-    ends = (total(one.counts for one in past[at:]) for at in reversed(range(len(past))))
-    whole = total(one.counts for one in past)
-    latest = next((one for one in ends if one.requests >= ENOUGH), whole)
-    return max(whole, latest, key=lambda one: one.errors / max(1, one.requests))
+    ends = (total(sample.counts for sample in past[at:]) for at in reversed(range(len(past))))
+    whole = total(sample.counts for sample in past)
+    latest = next((counts for counts in ends if counts.requests >= ENOUGH), whole)
+    return max(whole, latest, key=lambda counts: counts.errors / max(1, counts.requests))
 
 
 def requests_of(past: Sequence[Interval]) -> Requests:
     """Return the rates of the last minute."""
-    recent = [one for one in past if past[-1].ended_s - one.ended_s < MINUTE_S]
-    counts = total(one.counts for one in recent)
+    recent = [sample for sample in past if past[-1].ended_s - sample.ended_s < MINUTE_S]
+    counts = total(sample.counts for sample in recent)
     flow = flow_of([[(recent[0].began_s, Counts()), (recent[-1].ended_s, counts)]])
-    served = total(one.counts for one in recent if one.is_served)
+    served = total(sample.counts for sample in recent if sample.is_served)
     return Requests(
         per_s=flow.requests_per_s,
         error_share=served.errors / max(1, served.requests),
@@ -100,10 +100,10 @@ def observed(
     row: Observation, past: Sequence[Interval], watched_s: float, now_ms: int
 ) -> Observation:
     """Return the row after these answers. A manager that has just begun to watch ends nothing."""
-    served = [one.counts for one in past if one.is_served]
+    served = [sample.counts for sample in past if sample.is_served]
     counts, per_s = total(served), requests_of(past).per_s if past else 0.0
     stays_busy = row.is_busy and (per_s >= BUSY_PER_S / 2 or watched_s < MINUTE_S)
-    last = total([one for one in served if one.requests][-1:])
+    last = total([counts for counts in served if counts.requests][-1:])
     since_ms = row.failing_since_ms
     if counts.requests < ENOUGH:
         since_ms = since_ms if watched_s < MEMORY_S or 2 * last.errors > last.requests else 0

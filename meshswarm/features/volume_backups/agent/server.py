@@ -111,8 +111,8 @@ class KeptBackups:
         """Remove the oldest backups. `newest` stays even if a clock was set back."""
         sync_folder(self._folder)
         volume = name_parts(newest)[0]
-        names = [one.name for one in reversed(self._listed()) if one.name != newest]
-        for name in [one for one in names if name_parts(one)[0] == volume][count - 1 :]:
+        names = [backup.name for backup in reversed(self._listed()) if backup.name != newest]
+        for name in [name for name in names if name_parts(name)[0] == volume][count - 1 :]:
             self._path(name).unlink(missing_ok=True)
 
     def _listed(self) -> list[KeptBackup]:
@@ -122,7 +122,7 @@ class KeptBackups:
                 with suppress(FileNotFoundError):  # removed meanwhile
                     size = path.stat().st_size
                     found.append(KeptBackup(name=path.stem, size_bytes=size, path=str(path)))
-        return sorted(found, key=lambda one: name_parts(one.name))
+        return sorted(found, key=lambda backup: name_parts(backup.name))
 
     async def _existing(self, name: str) -> Path:
         if not await self._call(self._path(name).exists):

@@ -25,8 +25,8 @@ def record_events(transaction: Transaction, before: View) -> None:
 
     def record(table: Table, row: GitSource | GitStack, events: Iterator[GitEvent]) -> None:
         new = [
-            evolve(one, index=view.index, at_ms=view.clock_ms, detail=one.detail[:MAX_DETAIL])
-            for one in events
+            evolve(event, index=view.index, at_ms=view.clock_ms, detail=event.detail[:MAX_DETAIL])
+            for event in events
         ]
         if new:
             kept = (*row.events, *new)[-KEPT_EVENTS:]
@@ -52,7 +52,9 @@ def _of_source(old: GitSource | None, new: GitSource, by: str) -> Iterator[GitEv
 
 
 def _of_stack(old: GitStack, new: GitStack) -> Iterator[GitEvent]:
-    changed = [(part, one) for part, one in sorted(new.drift.items()) if old.drift.get(part) != one]
+    changed = [
+        (part, drift) for part, drift in sorted(new.drift.items()) if old.drift.get(part) != drift
+    ]
     for part, drift in changed[:MAX_PARTS]:
         yield GitEvent(event="drifted", by=drift.by, part=part, detail=drift.what)
     if new.held_by and new.held_by != old.held_by:

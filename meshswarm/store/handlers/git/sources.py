@@ -46,7 +46,10 @@ _NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
 
 def check_source(view: View, spec: SourceSpec) -> None:
     """Raise `Invalid` or `Conflict` if the cluster cannot have this source."""
-    stacks, paths = [one.stack for one in spec.folders], [one.path for one in spec.folders]
+    stacks, paths = (
+        [folder.stack for folder in spec.folders],
+        [folder.path for folder in spec.folders],
+    )
     if spec.name not in view.git_sources and len(view.git_sources) >= MAX_SOURCES:
         raise Invalid(f"the cluster has {MAX_SOURCES} git sources, its limit")
     if not 0 < len(stacks) <= MAX_FOLDERS or len(spec.access.stacks) > 2 * MAX_FOLDERS:
@@ -195,7 +198,7 @@ def mend_drift(transaction: Transaction, command: MendDrift) -> Effects:
         raise Conflict(f"stack {command.stack} has changed since its drift was found")
     if not row.drift:
         raise Conflict(f"stack {command.stack} has no drift")
-    people = listed(sorted({one.by for one in row.drift.values()}))
+    people = listed(sorted({drift.by for drift in row.drift.values()}))
     _begin(transaction, evolve(row, mending=people), Reading(fingerprint=row.fingerprint))
     return ()
 
@@ -216,7 +219,9 @@ def report_attempt(transaction: Transaction, command: ReportAttempt) -> Effects:
     row = transaction.view.git_stacks.get(command.stack)
     if row is None or row.attempt != command.attempt:
         raise Conflict(f"stack {command.stack} has a newer commit")
-    row = evolve(row, warnings=tuple(one[:MAX_TEXT] for one in command.warnings[:MAX_WARNINGS]))
+    row = evolve(
+        row, warnings=tuple(warning[:MAX_TEXT] for warning in command.warnings[:MAX_WARNINGS])
+    )
     if row.outcome is SyncOutcome.PENDING:
         row = evolve(row, reason=command.reason[:MAX_TEXT], step=command.step[:MAX_TEXT])
         if command.is_refused:

@@ -63,7 +63,7 @@ def _changed_stacks(transaction: Transaction, before: View) -> Iterator[str]:
             yield (row and row.spec.stack) or ""
         elif table in (Table.CONFIGS, Table.SECRETS):
             stacks = filter(None, map(view.stacks.get, view.git_stacks))
-            yield from (one.name for one in stacks if key in getattr(one, table.value))
+            yield from (stack.name for stack in stacks if key in getattr(stack, table.value))
 
 
 def _revision(view: View, stack: str, number: int) -> StackRevision | None:
@@ -124,21 +124,22 @@ def _is_rollback(before: View, view: View, stack: str) -> bool:
     if latest is not None and latest.restores and latest.key not in before.stack_revisions:
         return True
     return any(
-        rollout.phase.goes_back and before.services.get(one.id, one).revision != one.revision
-        for one in view.services_of(stack)
-        if (rollout := view.rollouts.get(one.id)) is not None
+        rollout.phase.goes_back
+        and before.services.get(service.id, service).revision != service.revision
+        for service in view.services_of(stack)
+        if (rollout := view.rollouts.get(service.id)) is not None
     )
 
 
 def parts_of(view: View, stack: str) -> dict[str, object]:
     """Return the specs of the stack's services and jobs, and the rows of its own files."""
-    specs = (one.spec for one in view.services_of(stack) if not is_of_job(view, one))
+    specs = (service.spec for service in view.services_of(stack) if not is_of_job(view, service))
     parts: dict[str, object] = {f"service {spec.name}": spec for spec in specs}
     parts |= {f"job {job.spec.name}": job.spec for job in jobs_of(view, stack)}
     if (row := view.stacks.get(stack)) is not None:
         for kind, names in ((FileKind.CONFIG, row.configs), (FileKind.SECRET, row.secrets)):
             parts |= {
-                f"{kind.value} {one}": file for one in names if (file := view.file(kind, one))
+                f"{kind.value} {name}": file for name in names if (file := view.file(kind, name))
             }
     return parts
 
@@ -167,7 +168,7 @@ def differences(view: View, revision: StackRevision) -> Iterator[tuple[str, str]
     for job in revision.spec.jobs:
         if (found := present.pop(part := f"job {job.name}", None)) != job:
             yield part, "removed" if found is None else "changed"
-    for file in (one for one in revision.files if one.is_own):
+    for file in (revision_file for revision_file in revision.files if revision_file.is_own):
         present.pop(part := f"{file.kind.value} {file.name}", None)
         if (row := view.file(file.kind, file.name)) is None:
             yield part, "removed"
@@ -198,7 +199,7 @@ def _decided_by_file(view: View, revision: StackRevision, spec: ServiceSpec) -> 
 
     These are the entry's network, the contents of external files, and the numbers of versions.
     """
-    own = {(one.kind, one.name): one.digest for one in revision.files if one.is_own}
+    own = {(file.kind, file.name): file.digest for file in revision.files if file.is_own}
 
     def unnumbered(use: FileUse) -> FileUse:
         digest, content = own.get((use.kind, use.source)), view.content(use)

@@ -45,12 +45,12 @@ def guide(transaction: Transaction, command: GuideStream) -> Effects:
     row = find_volume_group(view, command.id)
     network = view.networks.get(command.network)
     addresses = addresses_in(view, row, command.network)
-    for one in row.standbys:
-        if network is not None and one.node_id not in addresses:
+    for standby in row.standbys:
+        if network is not None and standby.node_id not in addresses:
             taken = {*view.addresses.get(network.name, ()), *standby_addresses(view)}
             taken.update(addresses.values())
-            if address := free_address(network.subnet, TASKS, row.id + one.node_id, taken):
-                addresses[one.node_id] = address
+            if address := free_address(network.subnet, TASKS, row.id + standby.node_id, taken):
+                addresses[standby.node_id] = address
     stream = evolve(
         row.stream,
         candidate=command.candidate,
@@ -77,12 +77,14 @@ def report_server(transaction: Transaction, command: ReportServer) -> Effects:
     """Record the remarks, and let new connections pass once the routes lead to the server."""
     view = transaction.view
     row = _owned(view, command)
-    own = (one for one in view.tasks_on(row.primary) if one.service_name == row.stream.service)
-    running = (one.status for one in own if one.is_live and one.status.state is TaskState.RUNNING)
-    is_routed = any(one.health not in (Health.UNHEALTHY, Health.NOT_READY) for one in running)
+    own = (task for task in view.tasks_on(row.primary) if task.service_name == row.stream.service)
+    running = (
+        task.status for task in own if task.is_live and task.status.state is TaskState.RUNNING
+    )
+    is_routed = any(status.health not in (Health.UNHEALTHY, Health.NOT_READY) for status in running)
     stream = evolve(
         row.stream,
-        remarks=tuple(one[:MAX_MESSAGE] for one in command.remarks[:MAX_REMARKS]),
+        remarks=tuple(remark[:MAX_MESSAGE] for remark in command.remarks[:MAX_REMARKS]),
         held_ms=0 if is_routed and not row.takeover else row.stream.held_ms,
     )
     return put_group(transaction, evolve(row, stream=stream))
@@ -110,7 +112,7 @@ def without_archive(view: View, row: VolumeGroup) -> VolumeGroup:
 
     def is_reached(kept: KeptSnapshot) -> bool:
         parts = view.backups[kept.backup].parts if kept.backup in view.backups else ()
-        is_of_line = any(one.recovery and one.recovery.line == archive.line for one in parts)
+        is_of_line = any(part.recovery and part.recovery.line == archive.line for part in parts)
         return kept.is_taken and (kept.position <= archive.position or not is_of_line)
 
     stream = evolve(row.stream, archive=Archive())
@@ -126,9 +128,9 @@ def replace_data(transaction: Transaction, row: VolumeGroup) -> None:
 def doubt_all(transaction: Transaction, _: DoubtStreams) -> Effects:
     """Clear `sync` in all volume groups, since lost log entries may have changed it."""
     view = transaction.view
-    for row in (one for one in sorted_groups(view) if one.policy.streams):
+    for row in (group for group in sorted_groups(view) if group.policy.streams):
         alone = with_sync(view, row, None)
         stream = evolve(alone.stream, round=alone.stream.round + ROUNDS_OF_LOST_LOG)
-        standbys = tuple(evolve(one, offer=None) for one in alone.standbys)
+        standbys = tuple(evolve(standby, offer=None) for standby in alone.standbys)
         put_group(transaction, evolve(alone, stream=stream, standbys=standbys, takeover=None))
     return ()

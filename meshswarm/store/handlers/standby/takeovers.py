@@ -135,9 +135,14 @@ def restore(transaction: Transaction, command: RestoreSnapshot) -> Effects:
 
 
 def _is_staged(view: View, row: VolumeGroup, snapshot: str) -> bool:
-    opened = (one for one in view.restores.values() if one.is_opened and one.node_id == row.primary)
+    opened = (
+        restore
+        for restore in view.restores.values()
+        if restore.is_opened and restore.node_id == row.primary
+    )
     return any(
-        one.goal and one.goal.snapshot == snapshot and one.names == row.names for one in opened
+        restore.goal and restore.goal.snapshot == snapshot and restore.names == row.names
+        for restore in opened
     )
 
 
@@ -186,9 +191,11 @@ def _begin(
 
 def _with_takeover(row: VolumeGroup, takeover: Takeover | None) -> VolumeGroup:
     after = evolve(row, takeover=takeover)
-    standbys = tuple(evolve(one, offer=None) for one in row.standbys)
+    standbys = tuple(evolve(standby, offer=None) for standby in row.standbys)
     if row.policy.streams and row.may_have_other_writer != after.may_have_other_writer:
-        standbys = tuple(evolve(one, state=streamed_state(after, one)) for one in standbys)
+        standbys = tuple(
+            evolve(standby, state=streamed_state(after, standby)) for standby in standbys
+        )
     return evolve(after, standbys=standbys)
 
 
@@ -212,13 +219,13 @@ def report_last_write(transaction: Transaction, command: ReportLastWrite) -> Eff
     """Record that a lost primary is back with its data. Only a loss of release 0.5 can shrink."""
     row = find_volume_group(transaction.view, command.id)
 
-    def corrected(one: Switch) -> Switch:
-        if (one.epoch, one.source) != (command.epoch, command.node_id):
-            return one
-        figures = [] if one.lost_ms is None else [one.lost_ms]
-        if one.copied_ms and command.written_ms is not None and not one.is_final:
-            figures.append(max(0, command.written_ms - one.copied_ms))
-        return evolve(one, lost_ms=min(figures, default=None), is_measured=True)
+    def corrected(each_switch: Switch) -> Switch:
+        if (each_switch.epoch, each_switch.source) != (command.epoch, command.node_id):
+            return each_switch
+        figures = [] if each_switch.lost_ms is None else [each_switch.lost_ms]
+        if each_switch.copied_ms and command.written_ms is not None and not each_switch.is_final:
+            figures.append(max(0, command.written_ms - each_switch.copied_ms))
+        return evolve(each_switch, lost_ms=min(figures, default=None), is_measured=True)
 
     if not row.history:
         raise Conflict(f"this report on {row.title} is outdated")
@@ -254,7 +261,7 @@ def report_standby(transaction: Transaction, command: ReportStandby) -> Effects:
         since_ms=known.since_ms if known.state is state else view.clock_ms,
         offer=known.offer or _offer(view, row, command),
     )
-    standbys = tuple(now if one is known else one for one in row.standbys)
+    standbys = tuple(now if standby is known else standby for standby in row.standbys)
     return put_group(transaction, evolve(row, standbys=standbys))
 
 
@@ -293,7 +300,9 @@ def switch(transaction: Transaction, command: SwitchPrimary) -> Effects:
     row, takeover = _under_way(view, command.id, command.takeover)
     source, target = row.primary, command.node_id
     offer = _offer_of(view, row, takeover, target)
-    others = ({source, *(one.node_id for one in row.standbys)} - {target}) & view.nodes.keys()
+    others = (
+        {source, *(standby.node_id for standby in row.standbys)} - {target}
+    ) & view.nodes.keys()
     after = evolve(
         revised(view, with_standbys(view, evolve(row, standbys=()), others)),
         primary=target,
@@ -302,7 +311,7 @@ def switch(transaction: Transaction, command: SwitchPrimary) -> Effects:
         base=offer.snapshot,
         takeover=None,
         moves_to=None,
-        kept=tuple(one for one in row.kept if one.is_taken),
+        kept=tuple(snapshot for snapshot in row.kept if snapshot.is_taken),
         notes_stranded=command.notes_stranded,
         last_switch=Switch(
             kind=takeover.kind,
@@ -316,8 +325,10 @@ def switch(transaction: Transaction, command: SwitchPrimary) -> Effects:
     if command.keeps_history:
         after = _on_record(view, row, after)
     if command.keeps_history and takeover.kind is TakeoverKind.RESTORE:
-        bases = (one for one in row.kept if one.name == offer.snapshot)
-        newer = {x: Change.CREATE for one in bases for x in row.names if x not in one.names}
+        bases = (snapshot for snapshot in row.kept if snapshot.name == offer.snapshot)
+        newer = {
+            x: Change.CREATE for snapshot in bases for x in row.names if x not in snapshot.names
+        }
         after = evolve(after, changes={**after.changes, **newer})
     if row.policy.streams and (takeover.kind is TakeoverKind.RESTORE or offer.lacks_ms != 0):
         after = without_archive(view, after)
@@ -345,14 +356,14 @@ def _on_record(view: View, before: VolumeGroup, after: VolumeGroup) -> VolumeGro
     )
     earlier = list(before.history)
     if len(earlier) >= MAX_HISTORY:
-        earlier.remove(next((one for one in earlier if one.lost_ms == 0), earlier[0]))
+        earlier.remove(next((switch for switch in earlier if switch.lost_ms == 0), earlier[0]))
     ways_back = {TakeoverKind.LOST: before.epoch, TakeoverKind.PLANNED: before.failback_epoch}
     return evolve(
         after,
         last_switch=last,
         earlier_switches=tuple(earlier),
         failback_epoch=ways_back.get(last.kind, 0),
-        dropped=tuple(one for one in after.dropped if one != after.primary),
+        dropped=tuple(node_id for node_id in after.dropped if node_id != after.primary),
     )
 
 

@@ -88,9 +88,12 @@ def _with_stranded(row: VolumeGroup, snapshots: Iterable[KeptSnapshot]) -> Volum
 def with_standbys(view: View, row: VolumeGroup, node_ids: Iterable[NodeId]) -> VolumeGroup:
     """Return the row with these standbys. The former ones are dropped."""
     chosen = sorted(set(node_ids))
-    now = (row.standby(one) or Standby(node_id=one, since_ms=view.clock_ms) for one in chosen)
-    former = {*row.dropped, *(one.node_id for one in row.standbys)} - set(chosen)
-    dropped = tuple(sorted(one for one in former if one in view.nodes))
+    now = (
+        row.standby(node_id) or Standby(node_id=node_id, since_ms=view.clock_ms)
+        for node_id in chosen
+    )
+    former = {*row.dropped, *(standby.node_id for standby in row.standbys)} - set(chosen)
+    dropped = tuple(sorted(node_id for node_id in former if node_id in view.nodes))
     row = evolve(row, standbys=tuple(now), dropped=dropped)
     return row if row.stream.sync in (None, *chosen) else with_sync(view, row, None)
 
@@ -103,10 +106,10 @@ def with_sync(view: View, row: VolumeGroup, sync: NodeId | None) -> VolumeGroup:
     alone_ms = view.clock_ms if is_new else row.stream.alone_ms
     stream = evolve(row.stream, sync=sync, round=row.stream.round + 1, alone_ms=alone_ms)
     row = evolve(row, stream=stream)
-    states = ((one, streamed_state(row, one)) for one in row.standbys)
+    states = ((standby, streamed_state(row, standby)) for standby in row.standbys)
     standbys = (
-        one if state is one.state else evolve(one, state=state, since_ms=view.clock_ms)
-        for one, state in states
+        standby if state is standby.state else evolve(standby, state=state, since_ms=view.clock_ms)
+        for standby, state in states
     )
     return evolve(row, standbys=tuple(standbys))
 
@@ -121,7 +124,9 @@ def streamed_state(row: VolumeGroup, copy: Standby | ReportStandby) -> CopyState
 
 def revised(view: View, row: VolumeGroup) -> VolumeGroup:
     """Return the row in its next revision, of which no standby has a copy yet."""
-    standbys = tuple(Standby(node_id=one.node_id, since_ms=view.clock_ms) for one in row.standbys)
+    standbys = tuple(
+        Standby(node_id=standby.node_id, since_ms=view.clock_ms) for standby in row.standbys
+    )
     row = evolve(row, revision=row.revision + 1, is_ready=False, obstacle="", standbys=standbys)
     return with_sync(view, row, None)
 
@@ -191,12 +196,15 @@ def report_primary(transaction: Transaction, command: ReportPrimary) -> Effects:
         raise Conflict(f"this report on {row.title} is outdated")
     if command.obstacle:
         return put_group(transaction, evolve(row, obstacle=command.obstacle[:MAX_MESSAGE]))
-    kept = [evolve(one, is_taken=True) if one.name in command.kept else one for one in row.kept]
     kept = [
-        evolve(one, position=one.position or command.positions.get(one.name, 0)) for one in kept
+        evolve(snapshot, is_taken=True) if snapshot.name in command.kept else snapshot
+        for snapshot in row.kept
+    ]
+    kept = [
+        evolve(name, position=name.position or command.positions.get(name.name, 0)) for name in kept
     ]
     if row.started_epoch < row.epoch:  # a new primary may lack some
-        kept = [one for one in kept if one.name in command.kept or not one.is_taken]
+        kept = [name for name in kept if name.name in command.kept or not name.is_taken]
         present = {snapshot.name for snapshot in kept}
         row = _with_stranded(row, (old for old in row.kept if old.name not in present))
     if not row.names and Change.RELEASE in row.changes.values():  # the data outlasts its group
@@ -218,14 +226,16 @@ def report_start_check(transaction: Transaction, command: ReportStartCheck) -> E
     view = transaction.view
     row = find_volume_group(view, command.id)
     found = {**row.start_obstacles, command.node_id: command.obstacle[:MAX_MESSAGE]}
-    obstacles = {one: why for one, why in sorted(found.items()) if why and one in view.nodes}
+    obstacles = {
+        node_id: why for node_id, why in sorted(found.items()) if why and node_id in view.nodes
+    }
     return put_group(transaction, evolve(row, start_obstacles=obstacles))
 
 
 def report_dropped(transaction: Transaction, command: ReportDropped) -> Effects:
     """Record that a node no longer has a copy."""
     row = find_volume_group(transaction.view, command.id)
-    dropped = tuple(one for one in row.dropped if one != command.node_id)
+    dropped = tuple(node_id for node_id in row.dropped if node_id != command.node_id)
     return put_group(transaction, evolve(row, dropped=dropped))
 
 
@@ -252,9 +262,11 @@ def keep_snapshot(transaction: Transaction, command: KeepSnapshot) -> Effects:
         backup=_base_of(view, row) if row.policy.streams else "",
         is_daily=command.is_daily,
     )
-    kept = [*(one for one in row.kept if one.name != new.name), new]
-    old = [one for one in kept if one.stack_revision][:-KEPT_RELEASES]
-    put_group(transaction, evolve(row, kept=tuple(one for one in kept if one not in old)))
+    kept = [*(snapshot for snapshot in row.kept if snapshot.name != new.name), new]
+    old = [snapshot for snapshot in kept if snapshot.stack_revision][:-KEPT_RELEASES]
+    put_group(
+        transaction, evolve(row, kept=tuple(snapshot for snapshot in kept if snapshot not in old))
+    )
     return ((new.name, "requested"),)
 
 
@@ -272,9 +284,9 @@ def _base_of(view: View, row: VolumeGroup) -> str:
 
 def find_kept(row: VolumeGroup, name: str) -> KeptSnapshot:
     """Return the kept snapshot with this name. Raises `NotFound`."""
-    for one in row.kept:
-        if one.name == name:
-            return one
+    for snapshot in row.kept:
+        if snapshot.name == name:
+            return snapshot
     raise NotFound(f"{row.title} has no snapshot {name:.100}", hint="meshswarm volume snapshot ls")
 
 
@@ -284,7 +296,9 @@ def drop_snapshot(transaction: Transaction, command: DropSnapshot) -> Effects:
     gone = find_kept(row, command.name)
     if row.takeover is not None and row.takeover.snapshot == gone.name:
         raise Conflict(f"{row.title} is returning to that snapshot")
-    put_group(transaction, evolve(row, kept=tuple(one for one in row.kept if one != gone)))
+    put_group(
+        transaction, evolve(row, kept=tuple(snapshot for snapshot in row.kept if snapshot != gone))
+    )
     return ((gone.name, "removed"),)
 
 
@@ -311,7 +325,7 @@ def without_volumes(
 
 
 def _check_forgetting(view: View, row: VolumeGroup, names: Set[str], *, force: bool) -> None:
-    whole = [one.node_id for one in row.standbys if one.state is not CopyState.COPYING]
+    whole = [standby.node_id for standby in row.standbys if standby.state is not CopyState.COPYING]
     if whole and not force:
         raise Conflict(
             f"{name_of(view, whole[0])} has a copy of {row.title}, which this would delete",

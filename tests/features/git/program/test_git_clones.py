@@ -27,9 +27,9 @@ async def written(clone, name="out"):
 
 def files_in(folder):
     return {
-        str(one.relative_to(folder)): one.readlink() if one.is_symlink() else one.read_bytes()
-        for one in folder.rglob("*")
-        if one.is_symlink() or one.is_file()
+        str(path.relative_to(folder)): path.readlink() if path.is_symlink() else path.read_bytes()
+        for path in folder.rglob("*")
+        if path.is_symlink() or path.is_file()
     }
 
 
@@ -83,9 +83,9 @@ async def test_modes_ignore_the_umask_and_files_are_as_new_as_in_any_checkout(se
         root = await written(clone)
     finally:
         os.umask(umask)
-    stats = [(root / one).stat() for one in ("", "a", "a/run", "page")]
-    assert [one.st_mode & 0o777 for one in stats] == [0o755, 0o755, 0o755, 0o644]
-    assert min(one.st_mtime for one in stats) >= server.repository.stat().st_mtime
+    stats = [(root / path).stat() for path in ("", "a", "a/run", "page")]
+    assert [info.st_mode & 0o777 for info in stats] == [0o755, 0o755, 0o755, 0o644]
+    assert min(info.st_mtime for info in stats) >= server.repository.stat().st_mtime
 
 
 @pytest.mark.parametrize(("at", "at_ms"), [(b"17", 17_000), (b"9" * 30, 0), (b"never", 0)])
@@ -160,7 +160,7 @@ async def test_a_commit_that_the_clone_lacks_is_downloaded(server, clone, tmp_pa
 async def test_an_odd_tree_is_refused(server, clone, tmp_path, names):
     blob = stored(server, "blob", b"..")
     folder = raw_tree(server, ("100644 escaped", blob))
-    entries = [(one.format(tmp_path), folder if one[0] == "4" else blob) for one in names]
+    entries = [(name.format(tmp_path), folder if name[0] == "4" else blob) for name in names]
     push(server, raw_tree(server, *entries))
     with pytest.raises(Invalid, match="the path"):
         await written(clone)

@@ -102,8 +102,10 @@ async def test_a_cancelled_fetch_leaves_no_process_and_shows_no_secret(server, s
             task.cancel()
         eventually(lambda: not processes())
     assert b"--depth=1" in seen
-    seen += b"".join(one.read_bytes() for one in clone.folder.rglob("*") if one.is_file())
-    assert [one for one in (TOKEN, "Authorization", "PRIVATE KEY") if one.encode() in seen] == []
+    seen += b"".join(path.read_bytes() for path in clone.folder.rglob("*") if path.is_file())
+    assert [
+        secret for secret in (TOKEN, "Authorization", "PRIVATE KEY") if secret.encode() in seen
+    ] == []
 
 
 async def test_a_server_that_hangs_runs_into_the_limits(server, clone, monkeypatch, processes):

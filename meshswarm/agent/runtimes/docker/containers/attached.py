@@ -65,6 +65,6 @@ class AttachedTasks:
 
     async def sweep(self) -> None:
         """Kill the tasks that run without a client, as after a restart of the agent."""
-        for held in (one for one in self._board.all() if one.state is HeldState.RUNNING):
+        for held in (held for held in self._board.all() if held.state is HeldState.RUNNING):
             if self.has(held.task_id) and held.task_id not in self._attached:
                 await self._changes.run(self._engine.signal, held.runtime_id, "SIGKILL")

@@ -61,7 +61,7 @@ class OneOffs:
             originals = {address: joined[network]["IPAddress"] for network, address in own.items()}
             if board and originals:
                 await stack.enter_async_context(board.sharing_names(originals))
-            endpoints = {key: {"IPAMConfig": {"IPv4Address": one}} for key, one in own.items()}
+            endpoints = {key: {"IPAMConfig": {"IPv4Address": sizes}} for key, sizes in own.items()}
             if (first := config["HostConfig"]["NetworkMode"]) in endpoints:
                 config["NetworkingConfig"] = {"EndpointsConfig": {first: endpoints[first]}}
             self._open.add(name)
@@ -141,7 +141,10 @@ def config_of(
     }
     if WALLED_LABEL in (given.get("Labels") or ()) and not task["State"]["Running"]:
         host = resolv_conf.without(host, given["Labels"][f"{PREFIX}task"])
-    variables = {one.partition("=")[0]: one for one in (*(given["Env"] or ()), *request.variables)}
+    variables = {
+        variable.partition("=")[0]: variable
+        for variable in (*(given["Env"] or ()), *request.variables)
+    }
     entrypoint, command = given["Entrypoint"], request.argv or given["Cmd"]
     if request.entrypoint is not None:
         entrypoint, command = request.entrypoint, request.argv
@@ -169,10 +172,10 @@ def _mounts_of(task: Json) -> list[Json]:
     labels = task["Config"].get("Labels") or {}
     service, slot = (labels.get(PREFIX + key, "") for key in ("service", "slot"))
     return [
-        {"Type": "volume", "Target": one["Target"]}
-        if one.get("Source") == given_name(service, one["Target"], slot)
-        else one
-        for one in task["HostConfig"].get("Mounts") or ()
+        {"Type": "volume", "Target": mount["Target"]}
+        if mount.get("Source") == given_name(service, mount["Target"], slot)
+        else mount
+        for mount in task["HostConfig"].get("Mounts") or ()
     ]
 
 
@@ -188,8 +191,8 @@ def free_address(network: Json, members: Iterable[Json], reserved: Collection[st
     :raises RuntimeFailure: if there is none.
     """
     name, ranges = network["Name"], network["IPAM"]["Config"][0]
-    taken = {_networks_of(one).get(name, {}).get("IPAddress") for one in members}
-    own = [str(one) for one in IPv4Network(ranges["IPRange"])]
+    taken = {_networks_of(member).get(name, {}).get("IPAddress") for member in members}
+    own = [str(address) for address in IPv4Network(ranges["IPRange"])]
     for address in reversed(own):  # for `docker run`, the engine begins at the other end
         if address not in {ranges["Gateway"], *taken, *reserved}:
             return address

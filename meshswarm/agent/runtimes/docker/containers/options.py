@@ -11,11 +11,11 @@ Plain = Any
 def _devices(found: list[dict[str, str]]) -> list[dict[str, str]]:
     return [
         {
-            "PathOnHost": one["source"],
-            "PathInContainer": one["target"],
-            "CgroupPermissions": one["permissions"],
+            "PathOnHost": path["source"],
+            "PathInContainer": path["target"],
+            "CgroupPermissions": path["permissions"],
         }
-        for one in found
+        for path in found
     ]
 
 
@@ -28,13 +28,13 @@ def _ulimits(found: dict[str, dict[str, int]]) -> list[dict[str, Plain]]:
 
 def _security(found: list[str]) -> dict[str, Plain]:
     """Return the security options. The engine has separate fields for `systempaths=unconfined`."""
-    rest = [one for one in found if one != "systempaths=unconfined"]
+    rest = [path for path in found if path != "systempaths=unconfined"]
     made: dict[str, Plain] = {"SecurityOpt": rest}
     return made if rest == found else made | {"MaskedPaths": [], "ReadonlyPaths": []}
 
 
 def _tmpfs(found: list[str]) -> dict[str, str]:
-    return {path: options for path, _, options in (one.partition(":") for one in found)}
+    return {path: options for path, _, options in (path.partition(":") for path in found)}
 
 
 def _log_config(found: dict[str, Plain]) -> dict[str, Plain]:
@@ -44,13 +44,13 @@ def _log_config(found: dict[str, Plain]) -> dict[str, Plain]:
 def _gpus(found: list[dict[str, Plain]]) -> list[dict[str, Plain]]:
     return [
         {
-            "Driver": one.get("driver", ""),
-            "Count": one["count"],
-            "DeviceIDs": one.get("device_ids"),
-            "Capabilities": [list(dict.fromkeys([*one.get("capabilities", ()), "gpu"]))],
-            "Options": one.get("options", {}),
+            "Driver": path.get("driver", ""),
+            "Count": path["count"],
+            "DeviceIDs": path.get("device_ids"),
+            "Capabilities": [list(dict.fromkeys([*path.get("capabilities", ()), "gpu"]))],
+            "Options": path.get("options", {}),
         }
-        for one in found
+        for path in found
     ]
 
 
@@ -167,5 +167,5 @@ def _blkio(found: Mapping[str, Plain]) -> dict[str, Plain]:
     made = {"BlkioWeight": found["weight"]} if "weight" in found else {}
     for name, (key, of, called) in _WEIGHTS.items():
         if name in found:
-            made[key] = [{"Path": one["path"], called: one[of]} for one in found[name]]
+            made[key] = [{"Path": limit["path"], called: limit[of]} for limit in found[name]]
     return made

@@ -38,15 +38,15 @@ def text_of(spec: TaskSpec, traits: Traits) -> str:
     """
     if not is_walled(spec, traits):
         return ""
-    targets = [*(one.target for one in spec.mounts), *(one.target for one in spec.files)]
+    targets = [*(mount.target for mount in spec.mounts), *(use.target for use in spec.files)]
     if TARGET in map(posixpath.normpath, targets):
         return ""
     # Tools such as nslookup ask only the first server. Without an outpost, each lacks some names.
     own, spans = spec.options["dns"][0], (SPANS in use.endpoint for use in spec.networks)
     servers = (own, ENGINES_RESOLVER) if all(spans) else (ENGINES_RESOLVER, own)
     lines = (
-        *(("nameserver", [one]) for one in servers),
-        ("search", [one for one in spec.options.get("dns_search", ()) if one != "."]),
+        *(("nameserver", [server]) for server in servers),
+        ("search", [domain for domain in spec.options.get("dns_search", ()) if domain != "."]),
         ("options", [*spec.options["dns_opt"], "ndots:0"]),
     )
     return "".join(f"{key} {' '.join(words)}\n" for key, words in lines if words)
@@ -78,6 +78,6 @@ def if_missing(spec: TaskSpec, traits: Traits, directory: Path) -> tuple[str, ..
 def without(host: Json, task_id: str) -> Json:
     """Return a container's `HostConfig` without the file, which is removed when its task ends."""
     ours = f"/{task_id}/{NAME}"
-    mounts = [one for one in host.get("Mounts") or () if ours not in one.get("Source", "")]
-    binds = [one for one in host.get("Binds") or () if ours not in one]
+    mounts = [mount for mount in host.get("Mounts") or () if ours not in mount.get("Source", "")]
+    binds = [bind for bind in host.get("Binds") or () if ours not in bind]
     return host | {"Mounts": mounts, "Binds": binds}

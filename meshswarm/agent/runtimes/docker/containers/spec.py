@@ -239,7 +239,7 @@ def _exposed(port: str) -> list[str]:
     """Return the ports in `8080`, `8080/udp` or `8080-8082` in the engine's form: `8080/tcp`."""
     numbers, _, protocol = port.partition("/")
     first, _, last = numbers.partition("-")
-    return [f"{one}/{protocol or 'tcp'}" for one in range(int(first), int(last or first) + 1)]
+    return [f"{number}/{protocol or 'tcp'}" for number in range(int(first), int(last or first) + 1)]
 
 
 def _add_networks(assignment: Assignment, config: dict[str, Any], api_version: str) -> None:

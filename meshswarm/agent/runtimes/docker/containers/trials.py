@@ -87,7 +87,7 @@ class Trials:
             slot=1,
             revision=1,
         )
-        mounts = tuple(one for one in spec.mounts if ".Task." not in (one.source or ""))
+        mounts = tuple(mount for mount in spec.mounts if ".Task." not in (mount.source or ""))
         # Trials are frequent, and registries limit their requests.
         policy = spec.pull_policy if max_age_s(spec.pull_policy) is None else "missing"
         made = Assignment(task=task, spec=evolve(spec, mounts=mounts, pull_policy=policy))
@@ -149,7 +149,7 @@ def _alone(spec: TaskSpec) -> TaskSpec:
 def _device_paths(spec: TaskSpec) -> list[str]:
     """Return the devices that the host must have. A privileged container needs none."""
     devices = () if spec.options.get("privileged") else spec.options.get("devices", ())
-    return [one["source"] for one in devices if is_path(one["source"])]
+    return [device["source"] for device in devices if is_path(device["source"])]
 
 
 def _check_architecture(name: str, image: Json) -> None:

@@ -309,7 +309,10 @@ class Engine(EngineConnection):
     def network(self, name: str) -> Json | None:
         """Return a short description of the network with exactly this name, or None."""
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
-            return next((one for one in client.networks(names=[name]) if one["Name"] == name), None)
+            return next(
+                (network for network in client.networks(names=[name]) if network["Name"] == name),
+                None,
+            )
 
     def make_network(self, name: str, fields: Json) -> tuple[str, list[str]]:
         """Create a network, unless its name exists; return its id or "", and all ids by the
@@ -321,7 +324,11 @@ class Engine(EngineConnection):
                 if error.status_code != 409 or "already exists" not in str(error):
                     raise
                 return "", []
-            return made, [one["Id"] for one in client.networks(names=[name]) if one["Name"] == name]
+            return made, [
+                network["Id"]
+                for network in client.networks(names=[name])
+                if network["Name"] == name
+            ]
 
     def connect(self, network: str, container: str, endpoint: Json) -> None:
         """Connect a container to a further network. Nothing happens if it is connected already."""

@@ -166,11 +166,11 @@ def _has_unnamed_volumes(container: Mapping[str, Any]) -> bool:
     """Return whether the container has unnamed volumes, either of its slot or named by the
     engine."""
     asked = container.get("HostConfig", {}).get("Mounts") or ()
-    labels = ((one.get("VolumeOptions") or {}).get("Labels") or {} for one in asked)
-    if any(VOLUME_LABEL in one for one in labels):
+    labels = ((mount.get("VolumeOptions") or {}).get("Labels") or {} for mount in asked)
+    if any(VOLUME_LABEL in label for label in labels):
         return True
     mounted = container.get("Mounts") or ()
-    return any(one["Type"] == "volume" and NAMELESS.fullmatch(one["Name"]) for one in mounted)
+    return any(mount["Type"] == "volume" and NAMELESS.fullmatch(mount["Name"]) for mount in mounted)
 
 
 def held_of_listed(container: Mapping[str, Any]) -> Held | None:

@@ -52,18 +52,18 @@ class ImageEngine(EngineConnection):
     def names(self) -> list[str]:
         """Return the names of all images."""
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
-            return sorted(name for one in client.images() for name in one.get("RepoTags") or ())
+            return sorted(name for image in client.images() for name in image.get("RepoTags") or ())
 
     def layers(self) -> dict[str, tuple[str, ...]]:
         """Return the layers of each image, by its id. Only new images are inspected."""
         with self._changes(Reason.RUNTIME_UNAVAILABLE) as client:
-            ids = [str(one["Id"]) for one in client.images()]
+            ids = [str(image["Id"]) for image in client.images()]
         known, layers = self._layers, {}
-        for one in ids:
-            if one in known:
-                layers[one] = known[one]
-            elif (found := self.inspect(one)) is not None:
-                layers[one] = found.layers
+        for image_id in ids:
+            if image_id in known:
+                layers[image_id] = known[image_id]
+            elif (found := self.inspect(image_id)) is not None:
+                layers[image_id] = found.layers
         self._layers = layers
         return layers
 
@@ -108,4 +108,4 @@ class ImageEngine(EngineConnection):
     def used_ids(self) -> set[str]:
         """Return the ids of the images that containers have, also ended ones."""
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
-            return {str(one["ImageID"]) for one in client.containers(all=True)}
+            return {str(container["ImageID"]) for container in client.containers(all=True)}

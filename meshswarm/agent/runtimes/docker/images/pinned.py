@@ -117,7 +117,7 @@ class PinnedImages:
         if (found := await self._change(self._engine.image, pinned if digest else name)) is None:
             return None
         config = found.get("Config") or {}
-        variables = dict(one.partition("=")[::2] for one in config.get("Env") or ())
+        variables = dict(variable.partition("=")[::2] for variable in config.get("Env") or ())
         paths = tuple(sorted(config.get("Volumes") or ()))
         versions = {x.variable: variables[x.variable] for x in SERIES if x.variable in variables}
         return Declared(paths=paths, pgdata=variables.get("PGDATA", ""), versions=versions)

@@ -78,7 +78,7 @@ class Registries:
             return Login(problem=f"the cluster could not be asked for a login: {error.message}")
 
     async def _copies(self, request: Request) -> Reply:
-        images = [_tag(one) for one in codec.decode(b"".join(request.payloads), list[str])]
+        images = [_tag(name) for name in codec.decode(b"".join(request.payloads), list[str])]
         return Reply(None, (codec.encode(await self._looks.run(self._engine.copies, images)),))
 
     async def _digest(self, request: Request) -> Reply:

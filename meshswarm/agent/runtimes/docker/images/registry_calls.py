@@ -53,7 +53,11 @@ class RegistryCalls(EngineConnection):
             running = client.containers() if is_any_local else []
         for image, copy in found.items():
             if not copy.is_pulled:
-                ids = tuple(one["Id"][:12] for one in running if one.get("ImageID") == copy.id)
+                ids = tuple(
+                    container["Id"][:12]
+                    for container in running
+                    if container.get("ImageID") == copy.id
+                )
                 found[image] = evolve(copy, containers=ids)
         return found
 

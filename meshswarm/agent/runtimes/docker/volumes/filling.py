@@ -96,7 +96,7 @@ class Filling:
 
     def _is_used(self) -> bool:
         users = self._engine.containers({"volume": [self._name]})
-        listed = (one["Id"] for one in users if one["State"] in ("running", "paused"))
+        listed = (user["Id"] for user in users if user["State"] in ("running", "paused"))
         return any(map(self._engine.is_running, listed))
 
     def _fill_in_group(self, folder: Path, pieces: Callable[[], Iterator[bytes]]) -> None:

@@ -114,7 +114,9 @@ class Volumes:
                     await self._check_folder(mount, is_expected=mount.source in paths)
                 elif mount.source:
                     warnings += await self._check(mount, assignment)
-            written = {one.source for one in spec.mounts if one.source and not one.read_only}
+            written = {
+                mount.source for mount in spec.mounts if mount.source and not mount.read_only
+            }
             await self._check_compose(assignment.task.stack, assignment.task.service_name, written)
             await self._carry_over(assignment)
             named = await self._named(assignment.task, unnamed(spec, declared))
@@ -122,7 +124,7 @@ class Volumes:
             self._promised.update(names)
             try:
                 kept = [m for m in spec.mounts if m.kind is not MountKind.VOLUME or m.source]
-                kept = [self._marked(one) for one in kept]
+                kept = [self._marked(mount) for mount in kept]
                 yield evolve(assignment, spec=evolve(spec, mounts=(*kept, *named))), warnings
                 if assignment.task.stack is None or not (written or named):
                     self._without_data.add(assignment.task.id)
@@ -208,7 +210,7 @@ class Volumes:
             await self._check_compose(
                 labels.get("com.docker.stack.namespace"),
                 labels[f"{container_spec.PREFIX}service"],
-                _sources_of(one for one in points if one.get("RW")),
+                _sources_of(point for point in points if point.get("RW")),
             )
 
     def _forget_started(self, task_id: TaskId) -> None:
@@ -247,10 +249,10 @@ class Volumes:
     async def _of_compose(self, stack: str | None, service: str, *labels: str) -> list[Json]:
         """Return the containers that Compose has for the stack's service, with further labels."""
         wanted = (f"project={stack}", f"service={service.removeprefix(f'{stack}_')}", *labels)
-        filters = {"label": [f"{docker_labels.COMPOSE}.{one}" for one in wanted]}
+        filters = {"label": [f"{docker_labels.COMPOSE}.{label}" for label in wanted]}
         found = await self._looks.run(self._engine.containers, filters)
         # A task has these labels too if Compose has built its image.
-        return [one for one in found if f"{container_spec.PREFIX}cluster" not in one["Labels"]]
+        return [path for path in found if f"{container_spec.PREFIX}cluster" not in path["Labels"]]
 
     async def _adopt(self, task: Task, labels: Mapping[str, str]) -> None:
         """Give a new slot the unnamed volumes of its stopped container of Compose."""
@@ -258,7 +260,7 @@ class Volumes:
         olds = await self._of_compose(task.stack, task.service_name, number, "oneoff=False")
         if not olds or await self._looks.run(self._engine.is_running, olds[0]["Id"]):
             return
-        taken = {_use_of(one)[1] for one in await self._listed(labels, is_idle=False)}
+        taken = {_use_of(container)[1] for container in await self._listed(labels, is_idle=False)}
         for at, name in _volumes_in(olds[0]).items():
             if container_spec.NAMELESS.fullmatch(name) and at not in taken:
                 own = {**labels, container_spec.VOLUME_LABEL: at, STANDS_FOR: name}
@@ -325,12 +327,12 @@ class Volumes:
         given = [
             x for x in spec.mounts if x.source == given_name(task.service_name, x.target, task.slot)
         ]
-        if not (new := [one for one in given if one.source not in assignment.kept_volumes]):
+        if not (new := [mount for mount in given if mount.source not in assignment.kept_volumes]):
             return
         labels = self._ours | container_spec.slot_labels(task.service_id, task.slot)
         await self._adopt(task, labels)
         known = await self._inherited(task, labels)
-        for mount in (one for one in new if one.target in known):
+        for mount in (mount for mount in new if mount.target in known):
             self._board.note_pull(task.id, f"copying the unnamed volume at {mount.target}")
             filling = Filling(self._engine, self._marked(mount), str(spec.image))
             old = Mount(kind=MountKind.VOLUME, source=known[mount.target], target=mount.target)
@@ -352,7 +354,9 @@ class Volumes:
         """
         wanted = (self._board.places() or {}).get((task.service_id, task.slot), frozenset())
         others = [held for held in self._board.all() if _is_beside(held, task)]
-        containers = [await self._looks.run(self._engine.inspect, one.runtime_id) for one in others]
+        containers = [
+            await self._looks.run(self._engine.inspect, held.runtime_id) for held in others
+        ]
         beside: set[str] = set()
         ended: list[Json] = []
         for held, container in zip(others, containers, strict=True):
@@ -385,19 +389,19 @@ def _with_kept_paths(assignment: Assignment) -> tuple[TaskSpec, dict[str, str]]:
     mounts, kept = assignment.spec.mounts, filter(outlasts_reboot, assignment.kept_volumes)
     expected = set(filter(is_path, kept))
     marked = (evolve(m, create_host_path=False) if path_of(m) in expected else m for m in mounts)
-    paths = {str(one.source): path_of(one) for one in mounts if path_of(one) in expected}
+    paths = {str(mount.source): path_of(mount) for mount in mounts if path_of(mount) in expected}
     paths |= {path: path for path in expected}
     return evolve(assignment.spec, mounts=tuple(marked)), paths
 
 
 def _sources_of(points: Iterable[Json]) -> set[str]:
     """Return the volumes and host paths of these mounts. A tmpfs has neither."""
-    return {source for one in points if (source := one.get("Name") or one.get("Source"))}
+    return {source for point in points if (source := point.get("Name") or point.get("Source"))}
 
 
 def _data_among(sources: Iterable[str]) -> list[str]:
     """Return the volumes and folders, without single files and sockets of the host."""
-    return [one for one in sources if not posixpath.isabs(one) or Path(one).is_dir()]
+    return [source for source in sources if not posixpath.isabs(source) or Path(source).is_dir()]
 
 
 def differences_of(mount: Mount, found: Json) -> list[str]:
@@ -425,7 +429,7 @@ def _is_beside(held: Held, task: Task) -> bool:
 def _volumes_in(container: Json) -> dict[str, str]:
     """Return the names of a container's volumes by their paths in it."""
     points = container.get("Mounts") or ()
-    return {one["Destination"]: one["Name"] for one in points if one["Type"] == "volume"}
+    return {point["Destination"]: point["Name"] for point in points if point["Type"] == "volume"}
 
 
 def _ended_at(container: Json) -> tuple[bool, str]:

@@ -74,14 +74,20 @@ class VolumeEngine(Engine):
 
     def own_volumes(self) -> list[str]:
         """Return the names of the volumes that this node has created."""
-        return [one["Name"] for one in self.volumes(_filters(self.own_labels), False)]
+        return [volume["Name"] for volume in self.volumes(_filters(self.own_labels), False)]
 
     def unnamed_of(self, service_id: ServiceId) -> dict[str, str]:
         """Return the unnamed volumes that the service's first slot used last, by their targets."""
         labels = _filters({**self.own_labels, **slot_labels(service_id, 1)})
-        names = {one["Name"] for one in self.volumes([*labels, VOLUME_LABEL], False)}
-        started = (one for one in self.containers({"label": labels}) if one["State"] != "created")
-        last = sorted(started, key=lambda one: (one["State"] == "running", one["Created"]))[-1:]
+        names = {volume["Name"] for volume in self.volumes([*labels, VOLUME_LABEL], False)}
+        started = (
+            container
+            for container in self.containers({"label": labels})
+            if container["State"] != "created"
+        )
+        last = sorted(
+            started, key=lambda container: (container["State"] == "running", container["Created"])
+        )[-1:]
         return {
             mount["Destination"]: mount["Name"]
             for container in last

@@ -62,7 +62,7 @@ THREADS = 8
 
 def names_in(folder: Path) -> list[str]:
     """Return the sorted names in a folder; none if it does not exist."""
-    return sorted(one.name for one in folder.iterdir()) if folder.exists() else []
+    return sorted(path.name for path in folder.iterdir()) if folder.exists() else []
 
 
 class BtrfsPool:
@@ -466,10 +466,10 @@ class BtrfsPool:
 
 
 def _contents_of(folder: Path) -> Contents:
-    names, epoch = names_in(folder / "snapshots"), folder / "live" / "epoch"
+    kept, epoch = folder / "snapshots", folder / "live" / "epoch"
     return Contents(
         epoch=int(epoch.read_text()) if epoch.parent.exists() else None,
-        snapshots=frozenset(one for one in names if (folder / "snapshots" / one / "data").exists()),
+        snapshots=frozenset(name for name in names_in(kept) if (kept / name / "data").exists()),
     )
 
 

@@ -108,5 +108,5 @@ class PoolEngine(VolumeEngine):
 
 def check_unmounted(name: str) -> None:
     """Raise `Unavailable` if a container mounts this volume of a group. This needs no engine."""
-    if any(f"/live/volumes/{name}/" in f"{one}/" for one in mounted_by_containers()):
+    if any(f"/live/volumes/{name}/" in f"{container}/" for container in mounted_by_containers()):
         raise Unavailable(f"a container still runs with {name}")

@@ -40,8 +40,10 @@ def use_of(roots: Iterable[Path]) -> dict[str, int]:
     """
     found = Counter[str]()
     for root in roots:
-        copies = ([*one.glob("live"), *one.glob("snapshots/*"), one] for one in root.glob("sets/*"))
-        live, old = sum(size_of(one[0]) for one in copies), sum(map(size_of, root.glob("asides")))
+        copies = (
+            [*path.glob("live"), *path.glob("snapshots/*"), path] for path in root.glob("sets/*")
+        )
+        live, old = sum(size_of(copy[0]) for copy in copies), sum(map(size_of, root.glob("asides")))
         rest = shutil.disk_usage(root).used - live - old if os.path.ismount(root) else 0
         found += Counter({LIVE_DATA: live, OLD_DATA: old, SNAPSHOTS: max(0, rest)})
     return dict(found)

@@ -29,8 +29,8 @@ def id_of_snapshot(group_id: str, name: str) -> str:
 
 def retained_in(folder: Path) -> list[RetainedData]:
     """Return the retained data in this folder, the newest first."""
-    found = (_described(one) for one in folder.glob("*"))
-    return sorted(filter(None, found), key=lambda one: -one.at_ms)
+    found = (_described(path) for path in folder.glob("*"))
+    return sorted(filter(None, found), key=lambda retained: -retained.at_ms)
 
 
 def retained_of(folder: Path, group_id: str, epoch: int) -> RetainedData | None:
@@ -46,7 +46,7 @@ def _described(path: Path) -> RetainedData | None:
         id=parts[0],
         group_id=parts[1],
         epoch=int(parts[3]),
-        volumes=tuple(sorted(one.name for one in (path / "volumes").glob("*"))),
+        volumes=tuple(sorted(other.name for other in (path / "volumes").glob("*"))),
         at_ms=int(parts[4]),
         snapshot_label=(path / LABEL_FILE).read_text() if parts[2] else None,
     )
@@ -66,7 +66,7 @@ def publish(clone: Path, retained: Path, label: str) -> None:
 def snapshot_sizes(groups: Path) -> dict[str, dict[str, int]]:
     """Return the sizes of the volumes in each kept snapshot, by `SET/SNAPSHOT`."""
     found = groups.glob("*/snapshots/kept-*/data/volumes")
-    return {f"{one.parts[-5]}/{one.parts[-3]}": _measured(one)[0] for one in found}
+    return {f"{path.parts[-5]}/{path.parts[-3]}": _measured(path)[0] for path in found}
 
 
 @lru_cache(maxsize=1_000)

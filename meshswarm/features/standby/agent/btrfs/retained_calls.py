@@ -68,7 +68,7 @@ class RetainedCalls:
         for pool in self._pools:
             async with pool.used():
                 found += await asyncio.to_thread(retained_in, pool.root / "asides")
-        found.sort(key=lambda one: -one.at_ms)
+        found.sort(key=lambda replaced: -replaced.at_ms)
         return Reply(codec.unstructure(found[:MAX_LISTED], list[RetainedData]))
 
     async def _snapshot_sizes(self, request: Request) -> Reply:
@@ -112,4 +112,4 @@ class RetainedCalls:
 
     async def _find(self, pool: RetainingPool, order: RetainedOrder) -> RetainedData | None:
         found = await asyncio.to_thread(retained_in, pool.root / "asides")
-        return next((one for one in found if one.id == order.id), None)
+        return next((retained for retained in found if retained.id == order.id), None)

@@ -54,7 +54,7 @@ def lack_for_folders() -> str:
     """Return why this host cannot keep streamed groups, which need no btrfs; "" if it can."""
     if os.geteuid() != 0:
         return "the node does not run as root"
-    missing = [PACKAGES[one] for one in ("nft", "setpriv") if not find(one)]
+    missing = [PACKAGES[program] for program in ("nft", "setpriv") if not find(program)]
     return f"a program is missing: install {' and '.join(missing)}" if missing else ""
 
 
@@ -101,7 +101,9 @@ class Storage:
             return "the node does not run as root"
         if not _kernel_has_btrfs():  # first, since no package helps then
             return "the kernel lacks btrfs: install a kernel that has it, or run `modprobe btrfs`"
-        if missing := sorted({package for one, package in PACKAGES.items() if not find(one)}):
+        if missing := sorted(
+            {package for program, package in PACKAGES.items() if not find(program)}
+        ):
             return f"a program is missing: install {' and '.join(missing)}"
         if self._source() != str(self._file):
             return ""
@@ -139,7 +141,7 @@ class Storage:
         except ChildProcessError:  # it has found no signature
             found = set()
         self.is_on_device = {"TYPE=btrfs", f"LABEL={self._label}"} <= found
-        self._is_blank = is_zero and not any("TYPE=" in one for one in found)
+        self._is_blank = is_zero and not any("TYPE=" in path for path in found)
         if not (self.is_on_device or self._is_blank):
             raise Conflict(
                 f"the volume_pool_device {self._device} is not blank, so it is left alone: name "
@@ -211,7 +213,9 @@ class Storage:
 
     def _growth(self, total_bytes: int) -> int:
         """Return how much a file of this size may grow before its disk is low."""
-        nearest = next(one for one in (self._folder, *self._folder.parents) if one.exists())
+        nearest = next(
+            folder for folder in (self._folder, *self._folder.parents) if folder.exists()
+        )
         disk, settings = shutil.disk_usage(nearest), self._settings
         spared = min(settings.low_disk_bytes, disk.total * settings.low_disk_percent // 100)
         spare_bytes = disk.free - max(spared, 64 * MIB)

@@ -36,10 +36,10 @@ def add_pool(agent: Agent, *others: RetainingPool) -> BtrfsPool:
     )
 
     def is_low() -> bool:
-        is_full = any(one.health.condition() is FULL for one in others)
+        is_full = any(other.health.condition() is FULL for other in others)
         return is_full or bool(pool.facts.low_space or agent.space.low)
 
-    roots = [pool.root, *(one.root for one in others)]
+    roots = [pool.root, *(other.root for other in others)]
     use = UseSurvey(is_low, partial(use_of, roots), agent.session.describe_again)
 
     async def described(facts: NodeDescription) -> NodeDescription:
@@ -59,9 +59,12 @@ def add_pool(agent: Agent, *others: RetainingPool) -> BtrfsPool:
 
 def labels_of(agent: Agent, volume: str) -> Mapping[str, str]:
     """Return the labels with which the engine would create the volume for this node's tasks."""
-    for one in filter(None, (record.assignment for record in agent.records.values())):
-        for mount in one.spec.mounts:
-            if name_for(mount.source or "", one.task.service_name, slot_of(one.task)) == volume:
+    for assignment in filter(None, (record.assignment for record in agent.records.values())):
+        for mount in assignment.spec.mounts:
+            if (
+                name_for(mount.source or "", assignment.task.service_name, slot_of(assignment.task))
+                == volume
+            ):
                 return mount.labels
     return {}
 
@@ -69,7 +72,7 @@ def labels_of(agent: Agent, volume: str) -> Mapping[str, str]:
 async def _show(pool: BtrfsPool, assignment: Assignment) -> None:
     with as_failure():
         await pool.show(
-            assignment.volume_group, [str(one.source) for one in assignment.spec.mounts]
+            assignment.volume_group, [str(mount.source) for mount in assignment.spec.mounts]
         )
 
 

@@ -196,7 +196,7 @@ class PostgresDatabases:
     ) -> None:
         """Copy a replayed database into the pool, so that the volume group can return to it."""
         pool, (own_name,) = self._pool, row.names
-        if all(one.name != name for one in row.kept):
+        if all(snapshot.name != name for snapshot in row.kept):
             raise NotFound(f"{row.title} no longer has that snapshot")
         new, target = pool.folder(row.id, f"{name}.new"), pool.folder(row.id, name).path
         for path in (new.path, target):
@@ -215,7 +215,7 @@ def copy_wal(data: DataFolder, batch: Path, start: int, mark: Mark) -> int:
     """
     names, size = data.names("pg_wal"), data.segment_bytes()
     # The segment in which a timeline begins also has the end of the former one.
-    newest = {one[8:]: one for one in names if _SEGMENT.fullmatch(one)}
+    newest = {name[8:]: name for name in names if _SEGMENT.fullmatch(name)}
     batch.mkdir(exist_ok=True)
     for name in filter(HISTORY.fullmatch, names):
         (batch / name).write_bytes(data.read(f"pg_wal/{name}") or b"")

@@ -57,7 +57,7 @@ def quoted(value: object) -> str:
 
 def write_settings(path: Path, settings: Mapping[str, object], head: str = "") -> bool:
     """Write a configuration file durably. Return whether it has changed. The call blocks."""
-    data = "".join([head, *(f"{name} = {quoted(one)}\n" for name, one in settings.items())])
+    data = "".join([head, *(f"{name} = {quoted(setting)}\n" for name, setting in settings.items())])
     if path.exists() and path.read_text(encoding="utf-8") == data:
         return False
     path.parent.mkdir(exist_ok=True)
@@ -81,7 +81,7 @@ def replaying(server: Server) -> tuple[str, ...]:
 def complaint_in(output: str) -> str:
     """Return the line of a program's output that says best what went wrong."""
     lines = output.strip().splitlines() or ["it gave no reason"]
-    bad = [one for one in lines if re.search(r"\b(FATAL|PANIC|ERROR|error):", one)]
+    bad = [line for line in lines if re.search(r"\b(FATAL|PANIC|ERROR|error):", line)]
     return plain_line((bad or lines)[-1])[:300]
 
 

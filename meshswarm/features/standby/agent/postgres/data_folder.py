@@ -169,7 +169,7 @@ class DataFolder:
     def started_without(self, *words: str) -> bool:
         """Return whether the command of the last server is known, and had none of these words."""
         command = (self.read("postmaster.opts") or b"").decode(errors="replace")
-        return command.endswith("\n") and not any(one in command for one in words)
+        return command.endswith("\n") and not any(word in command for word in words)
 
     def forks(self) -> tuple[tuple[int, int], ...]:
         """Return each earlier timeline with the position at which it ended."""
@@ -186,7 +186,7 @@ class DataFolder:
 
     def segment_bytes(self) -> int:
         """Return the size of a file of the WAL, which `initdb` has chosen."""
-        newest = max((one for one in self.names("pg_wal") if len(one) == 24), default="missing")
+        newest = max((name for name in self.names("pg_wal") if len(name) == 24), default="missing")
         with self.reading(f"pg_wal/{newest}") as file:
             return min(max(os.fstat(file.fileno()).st_size, 1 << 20), 1 << 30)
 
@@ -200,8 +200,8 @@ class DataFolder:
         return used + shutil.disk_usage(self.volume).free
 
     def _configuration_names(self) -> list[str]:
-        own = (one for one in self.names() if not _OF_SERVER.fullmatch(one))
-        names = (*self.names(), *(f"{top}/{one}" for top in own for one in self.names(top)))
+        own = (name for name in self.names() if not _OF_SERVER.fullmatch(name))
+        names = (*self.names(), *(f"{top}/{name}" for top in own for name in self.names(top)))
         return list(filter(_CONFIGURATION.fullmatch, names))
 
     def configuration(self) -> dict[str, bytes]:
@@ -237,7 +237,9 @@ class DataFolder:
         own = Path(self.folder)
         for top, folders, files in os.walk(self.volume) if own.parts else ():
             inner = Path(top).relative_to(self.volume)
-            folders[:] = (one for one in folders if one[0] != "." and inner / one != own)
+            folders[:] = (
+                folder for folder in folders if folder[0] != "." and inner / folder != own
+            )
             for name in files:
                 if name[0] != "." and not Path(top, name).is_symlink():
                     return str(inner / name)

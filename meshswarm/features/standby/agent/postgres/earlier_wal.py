@@ -36,7 +36,9 @@ def lacking(data: DataFolder, archive: Archive, source: Source) -> range:
     size = data.segment_bytes()
     # The former primary may have archived WAL that its standby never got.
     start = min(archive.position, dict(source.forks).get(archive.timeline, archive.position))
-    return range(start, min(start_of(one, size) for one in data.names("pg_wal") if len(one) == 24))
+    return range(
+        start, min(start_of(name, size) for name in data.names("pg_wal") if len(name) == 24)
+    )
 
 
 def command(data: DataFolder, archive: Archive, wanted: range, address: str) -> tuple[str, ...]:

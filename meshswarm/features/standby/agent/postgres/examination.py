@@ -113,12 +113,12 @@ async def _check_server(
     do, engine = containers.calls.run, containers.engine
     if await do(data.listener) is None:
         return
-    for one in await do(engine.containers, {"volume": [name]}):
-        found = await containers.running(one["Id"])
+    for container in await do(engine.containers, {"volume": [name]}):
+        found = await containers.running(container["Id"])
         if found is None or tuple(found["Config"]["Cmd"] or ()) != launch.command:
             continue  # it is another program, or its settings are about to change
         try:
-            async with session(containers, one["Id"], data) as psql:
+            async with session(containers, container["Id"], data) as psql:
                 facts = await psql.ask(statements.FACTS.format(own_file=OWN_FILE))
         except Unavailable as error:
             hint = "POSTGRES_USER must be a superuser who can log in over the local socket"

@@ -57,7 +57,7 @@ class Folders:
 
     def spare_bytes(self) -> int:
         """Return how many bytes fit before the disk is low. The call blocks."""
-        disk = shutil.disk_usage(next(one for one in self.root.parents if one.exists()))
+        disk = shutil.disk_usage(next(parent for parent in self.root.parents if parent.exists()))
         share = disk.total * self._settings.low_disk_percent // 100
         return disk.free - min(self._settings.low_disk_bytes, share)
 

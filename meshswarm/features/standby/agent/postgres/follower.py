@@ -195,7 +195,7 @@ class CopyServer:
         """Return a task like the primary's that has only this standby's address."""
         assert source.task is not None, "only a running server is followed"
         name = row.stream.network
-        uses = tuple(evolve(one, endpoint={}) for one in source.networks if one.name == name)
+        uses = tuple(evolve(use, endpoint={}) for use in source.networks if use.name == name)
         task = evolve(source.task, addresses={name: row.stream.addresses[self._me]})
         return Assignment(task=task, spec=evolve(source.server.image.spec, networks=uses))
 

@@ -212,18 +212,22 @@ class PostgresServers:
         """Delete unused snapshots, and all but the last old data of takeovers that lost nothing."""
         root, top = self.pool.root, self.pool.folder(row.id, "").path
         is_primary = row.primary == self._agent.identity.node_id and not row.is_ended
-        moves = (one for one in row.history if one.kind is not TakeoverKind.RESTORE)
-        epochs = [one.epoch for one in moves if one.lost_ms == 0]
+        moves = (switch for switch in row.history if switch.kind is not TakeoverKind.RESTORE)
+        epochs = [switch.epoch for switch in moves if switch.lost_ms == 0]
 
         oldest_s = self._agent.session.clock.now_ms() / 1_000 - STAGED_S
 
         def unused() -> list[Path]:
             retained_data = [
-                one for epoch in epochs for one in root.glob(f"asides/{row.id}.{epoch}.*")
+                path for epoch in epochs for path in root.glob(f"asides/{row.id}.{epoch}.*")
             ]
-            old = [one for one in retained_data[:-1] if not GroupFolder(one).data().stranger()]
+            old = [
+                retained
+                for retained in retained_data[:-1]
+                if not GroupFolder(retained).data().stranger()
+            ]
             staged = top.glob(f"{KEPT_PREFIX}*")
-            return [*old, *(one for one in staged if one.stat().st_ctime < oldest_s)]
+            return [*old, *(path for path in staged if path.stat().st_ctime < oldest_s)]
 
         if not is_primary:
             await self._forget_primary(row.id)

@@ -134,5 +134,5 @@ def verifier_of(password: str) -> str:
     salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, SCRAM_ROUNDS)
     stored_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
     server_key = hmac.digest(salted, b"Server Key", "sha256")
-    parts = (b64encode(one).decode() for one in (salt, stored_key, server_key))
+    parts = (b64encode(value).decode() for value in (salt, stored_key, server_key))
     return "SCRAM-SHA-256${}:{}${}:{}".format(SCRAM_ROUNDS, *parts)

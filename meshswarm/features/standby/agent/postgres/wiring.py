@@ -66,7 +66,9 @@ async def _wrap(servers: PostgresServers, rows: Rows, assignment: Assignment, co
     image = await containers.calls.run(containers.engine.image, config["Image"])
     if image is None:
         raise RuntimeFailure(Reason.IMAGE_NOT_FOUND, f"the engine lacks {config['Image']}")
-    mounts = (one for one in assignment.spec.mounts if one.source in row.names or one.read_only)
+    mounts = (
+        mount for mount in assignment.spec.mounts if mount.source in row.names or mount.read_only
+    )
     with as_failure(), translated("it cannot have `standby: postgres`"):
         try:
             launch = launch_of(evolve(assignment.spec, mounts=tuple(mounts)), image["Config"] or {})

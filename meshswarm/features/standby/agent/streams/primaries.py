@@ -85,7 +85,7 @@ class StreamPrimaries:
         if self.prepared.get(row.id) != row.revision:
             await set_up(self._servers, row)
             self.prepared[row.id] = row.revision
-        taken = tuple(one.name for one in row.kept if one.is_taken)
+        taken = tuple(snapshot.name for snapshot in row.kept if snapshot.is_taken)
         report = ReportPrimary(id=row.id, node_id=self._me, revision=row.revision, kept=taken)
         if not row.is_ready:
             return report
@@ -94,7 +94,7 @@ class StreamPrimaries:
                 return None
             await self._servers.check_unused(row.volumes)
             return evolve(report, takeover=move.number, snapshot=copy_name(row))
-        for name in (one.name for one in row.kept if not one.is_taken):
+        for name in (snapshot.name for snapshot in row.kept if not snapshot.is_taken):
             mark = await self._servers.primary(row.id).mark(name)
             return evolve(report, kept=(*taken, name), positions={name: mark.position})
         await self._servers.tidy(row)
@@ -140,7 +140,9 @@ class StreamPrimaries:
 
     async def _look(self, row: VolumeGroup, watch: _Watch, waiting: Waiting) -> list[str]:
         """Renew what is known of the server. Return the standbys that make no progress."""
-        names = sorted({*waiting.names, *(link_name(row, one.node_id) for one in row.standbys)})
+        names = sorted(
+            {*waiting.names, *(link_name(row, standby.node_id) for standby in row.standbys)}
+        )
         before, watch.sight = watch.sight, None
         primary = self._servers.primary(row.id)
         try:
@@ -149,17 +151,17 @@ class StreamPrimaries:
             if watch.seen_ms > (since_ms := self._boot_ms() - BLIND_MS):
                 return []
             watch.obstacle = error.message
-            return [one for one in names if watch.asked_ms.get(one, since_ms) <= since_ms]
+            return [name for name in names if watch.asked_ms.get(name, since_ms) <= since_ms]
         now_ms = watch.seen_ms = self._boot_ms()
         watch.obstacle = sight.unsafe if sight else ""
         if sight is None:
             watch.advanced_ms.clear()
             watch.remark_at_ms = 0  # the next server may have another image
             return names if waiting.names and await primary.is_bypassed() else []
-        watch.advanced_ms = {one: watch.advanced_ms.get(one, now_ms + START_MS) for one in names}
+        watch.advanced_ms = {name: watch.advanced_ms.get(name, now_ms + START_MS) for name in names}
         watch.advanced_ms |= dict.fromkeys(synchrony.advancing(before, sight), now_ms)
-        watch.flushed |= {one: sight.links[one].flushed for one in names if one in sight.links}
-        stalled = [one for one in names if now_ms - watch.advanced_ms[one] >= STALL_MS]
+        watch.flushed |= {name: sight.links[name].flushed for name in names if name in sight.links}
+        stalled = [name for name in names if now_ms - watch.advanced_ms[name] >= STALL_MS]
         sync = link_name(row, row.stream.sync) if row.stream.sync else ""
         is_new = sync in stalled and now_ms - watch.advanced_ms[sync] < CUT_OFF_MS
         if is_new and self.is_cut_off is not None and await self.is_cut_off():
@@ -204,7 +206,7 @@ class StreamPrimaries:
 
 def _lag_bytes(row: VolumeGroup, watch: _Watch, sight: Sight) -> int | None:
     """Return how far the slowest standby or the archive lags; None if that is not known."""
-    positions = [watch.flushed.get(link_name(row, one.node_id)) for one in row.standbys]
+    positions = [watch.flushed.get(link_name(row, standby.node_id)) for standby in row.standbys]
     positions += [row.stream.archive.position] if row.stream.archive.line else []
     if None in positions:
         return None
