@@ -21,9 +21,15 @@ from typing import Any, Concatenate
 from weakref import WeakSet
 
 from meshswarm.answers import Answer, Elected, FileRow, LogLine, NodeStats, TaskLines
-from meshswarm.calls.attempts import PATIENCE, PATIENCE_S, Attempts, Patience
-from meshswarm.calls.known_tables import MARKS, KnownTables
-from meshswarm.calls.manager_calls import ManagerCalls
+from meshswarm.calls.attempts import (
+    MARKS,
+    PATIENCE,
+    PATIENCE_S,
+    Attempts,
+    KnownTables,
+    ManagerCalls,
+    Patience,
+)
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.calls.status_request import statuses_of
 from meshswarm.errors import Denied, Invalid, SessionExpired, Unavailable

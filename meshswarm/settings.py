@@ -23,7 +23,7 @@ from meshswarm.agent.devices import offers_of
 from meshswarm.formats.toml_schema import TomlFile
 from meshswarm.ids import ClusterId, NodeId, node_id_of
 from meshswarm.model.access import AccessRole
-from meshswarm.model.addresses import DEFAULT_POOL, check_pool
+from meshswarm.model.network import DEFAULT_POOL, check_pool
 from meshswarm.model.node import NodeRole
 from meshswarm.model.powers import POWERS
 from meshswarm.model.service import RuntimeKind

@@ -10,7 +10,7 @@ from meshswarm.formats import text_codes
 PACKAGE = Path(__file__).parents[1] / "meshswarm"
 
 OF_OTHER_PROGRAMS = (
-    "actions/doctor/engine_checks.py",
+    "actions/doctor/host_checks.py",
     "actions/hosts/",
     "agent/fence/kernel.py",
     "agent/network/",
@@ -23,14 +23,14 @@ OF_OTHER_PROGRAMS = (
     "cli/suggestions.py",
     "features/backup/restic.py",
     "features/builds/agent/",
-    "features/disks/agent/engine_storage.py",
+    "features/disks/agent/inventory.py",
     "features/entry/agent/",
     "features/entry/leader/acme_program.py",
     "features/git/program/",
-    "features/standby/agent/btrfs/engine.py",
+    "features/standby/agent/btrfs/live_volumes.py",
     "features/standby/agent/postgres/",
     "formats/sops_files.py",
-    "model/cron_labels.py",
+    "model/job.py",
     "model/network.py",
     "model/registry.py",
     "network/rules.py",
@@ -39,11 +39,11 @@ OF_OTHER_PROGRAMS = (
 """Modules that read the output of Docker, git, restic and the like, or build their commands."""
 
 OF_OUR_FORMATS = (
-    "actions/git/sync_wait.py",
+    "actions/git/sources.py",
     "cli/cluster/summary.py",
     "cli/manual.py",
     "compose/attributes/table.py",
-    "features/alerts/decide/git.py",
+    "features/alerts/decide/firing.py",
     "features/backup/decide/addresses.py",
     "formats/text_codes.py",
     "reports/explain/ways_out.py",
@@ -58,9 +58,9 @@ STORED_NAMES = {"CLOCK_SET", "CLUSTER", "DISK_LOW", "DISK_OK", "SHUT_DOWN", "SHU
 """Values in JSON that consist of two words, such as the names of events."""
 
 SHARED_CONSTANTS = {
-    "actions/git/builds.py": {"UNCHANGED"},
-    "children/pasted_stack.py": {"UNNAMED"},
-    "compose/pasted.py": {"NO_NAME"},
+    "actions/git/deploying.py": {"UNCHANGED"},
+    "children/dashboard.py": {"UNNAMED"},
+    "compose/load.py": {"NO_NAME"},
     "reports/problems/managers.py": {"THIS_MACHINE"},
 }
 """Sentences that one process writes and recognises by the same constant. They may be reworded."""

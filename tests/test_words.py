@@ -28,12 +28,12 @@ EXCEPTIONS = {
     # Stored values, and parts of ids. Other managers and earlier releases must find the same.
     "model/standby.py": ("the former volume set",),
     "formats/text_codes.py": ("it had no room for the tasks", "the way back"),
-    "control/standby/shapes.py": ("volume set",),
+    "control/standby/wanted.py": ("volume set",),
     "store/handlers/jobs.py": ("fire",),
     # The usual words of YAML, Prometheus and Unix.
     "compose/source/yaml_source.py": ("repeats an anchor",),
     "api/metrics/table.py": ("An alert that fires",),
-    "cli/alerts/rows.py": ("no alert fires",),
+    "cli/alerts.py": ("no alert fires",),
     "docs/commands.md": ("the alerts that fire", "do not keep the owner"),
     "features/alerts/leader/documents.py": ("lists what fires",),
     "actions/doctor/host_checks.py": ("only its owner can read",),

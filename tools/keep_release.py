@@ -40,7 +40,7 @@ import attrs
 from meshswarm.actions.backups.rebuilding import saved_state
 from meshswarm.features.backup.file import BackupReader
 from meshswarm.features.backup.keys import BackupSecret
-from meshswarm.features.vitals.week import read_points
+from meshswarm.features.vitals.leader import read_points
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.backup_messages import Repository

@@ -7,8 +7,16 @@ from contextlib import aclosing
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError, NotFound, WaitTimedOut
 from meshswarm.ids import digest_id
-from meshswarm.model.alert import DELIVERY_S, SEALED_RECEIVER, Receiver, ReceiverKind
-from meshswarm.model.alert_target import Payload, webhook_of, with_payload, words_of
+from meshswarm.model.alert import (
+    DELIVERY_S,
+    SEALED_RECEIVER,
+    Payload,
+    Receiver,
+    ReceiverKind,
+    webhook_of,
+    with_payload,
+    words_of,
+)
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.alerts import CheckReceiver, PutReceiver, RemoveReceiver
 from meshswarm.store.view import Table

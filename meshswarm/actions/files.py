@@ -15,8 +15,7 @@ from meshswarm.client import Client
 from meshswarm.compose.convert.files import MAX_BYTES
 from meshswarm.errors import Denied, Invalid, NotFound
 from meshswarm.ids import Version
-from meshswarm.model.config import OWNER_LABEL, Config
-from meshswarm.model.file import TEMPLATING, FileKind, Secret
+from meshswarm.model.file import OWNER_LABEL, TEMPLATING, Config, FileKind, Secret
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.commands import (
     Command,

@@ -8,7 +8,7 @@ from attrs import evolve, frozen
 from meshswarm.actions.checks.colocation import groups_with, names_in
 from meshswarm.actions.checks.standby import volumes_changing
 from meshswarm.actions.events import Tell, note, warn, warning
-from meshswarm.actions.volumes.sights import sights_of
+from meshswarm.actions.volumes.survey import sights_of
 from meshswarm.client import Client
 from meshswarm.control.colocation.finding import ColocatedGroup
 from meshswarm.control.standby.prospects import prospect_of
@@ -27,8 +27,7 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.store.apply import apply_command
 from meshswarm.store.lookups.disks import held_on
 from meshswarm.store.lookups.standby import groups_by_volume, members_of
-from meshswarm.store.lookups.volume_backups import holders, is_lost
-from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volume_transfers import holders, is_lost, name_of
 from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.view import View
 

@@ -9,7 +9,7 @@ from meshswarm.actions.events import Tell, ignore
 from meshswarm.actions.registries.pins import with_known_digests
 from meshswarm.actions.stacks.contents import trial_commands
 from meshswarm.actions.stacks.prepare import Choices, checked_stack
-from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.answers import Answer, leader_of
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded

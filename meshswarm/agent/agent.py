@@ -3,11 +3,13 @@
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+import random
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
+from typing import assert_never
 
-from attrs import evolve
+from attrs import Factory, evolve, frozen
 
 from meshswarm.agent.disk_space import DiskSpace
 from meshswarm.agent.fence.host_fence import HostFence
@@ -15,37 +17,37 @@ from meshswarm.agent.fence.interface import Fence
 from meshswarm.agent.fence.node_lease import NodeLease
 from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.files.files_dir import FilesRoot, home_of
+from meshswarm.agent.host_facts import SymptomReporter, describe
 from meshswarm.agent.network.settings import NetworkSettings
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import keep_up
 from meshswarm.agent.probes.runner import ProbeRunner
 from meshswarm.agent.reporter import Reporter
-from meshswarm.agent.runtime_choice import make_runtimes
+from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
-from meshswarm.agent.saved.epoch_file import EpochFile
-from meshswarm.agent.saved.state_file import MemoryFile
+from meshswarm.agent.runtimes.process.runtime import ProcessRuntime, root_of
+from meshswarm.agent.saved.state_file import EpochFile, MemoryFile, boot_ms
 from meshswarm.agent.saved.state_keys import LockableKeys, StateKeys
-from meshswarm.agent.serving.logs import serve_logs
-from meshswarm.agent.serving.pipe_server import PipeServer
-from meshswarm.agent.serving.stats import serve_stats
+from meshswarm.agent.serving.requests import PipeServer, serve_logs, serve_stats
 from meshswarm.agent.session import Session
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.statuses import is_fenced_unheard
 from meshswarm.agent.supervisor import Supervisor
-from meshswarm.agent.surroundings import Surroundings
-from meshswarm.agent.symptoms import SymptomReporter
 from meshswarm.agent.task_record import Probed, TaskRecord
 from meshswarm.errors import Conflict, MeshswarmError
-from meshswarm.formats.encryption.data_keys import DataKey
+from meshswarm.formats.encryption.key_file import DataKey
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import NodeLink, serve_call
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeDescription
+from meshswarm.model.resources import DeviceOffer
 from meshswarm.model.roster import Roster
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.network import trial
+from meshswarm.pacing.wall_clock import now_ms as wall_ms
 from meshswarm.store.assignments import AssignmentChange
+lazy from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 
 log = logging.getLogger(__name__)
 
@@ -332,3 +334,75 @@ class Agent:
 
 def _engine_of(settings: AgentSettings) -> str:
     return settings.docker_host or os.environ.get("DOCKER_HOST", "")
+
+
+# --- runtime choice -------------------------------------------------------------------------------
+# Create the runtimes that a node's settings name.
+
+
+def make_runtimes(
+    settings: AgentSettings,
+    identity: AgentIdentity,
+    data_dir: Path,
+    files: FilesRoot,
+    keys: StateKeys,
+) -> tuple[Runtime, ...]:
+    """Return the runtimes that the settings name. Docker's library is loaded only if one of them
+    needs it."""
+    made: list[Runtime] = []
+    for kind in settings.runtimes:
+        match kind:
+            case RuntimeKind.PROCESS:
+                made.append(
+                    ProcessRuntime(
+                        root_of(data_dir),
+                        cluster_id=identity.cluster_id,
+                        node_id=identity.node_id,
+                        node_name=identity.name,
+                        log_bytes=settings.log_bytes_max,
+                        files=files,
+                        keys=keys,
+                    )
+                )
+            case RuntimeKind.DOCKER:
+                made.append(
+                    DockerRuntime(
+                        cluster_id=identity.cluster_id,
+                        node_id=identity.node_id,
+                        node_name=identity.name,
+                        host=settings.docker_host,
+                        forbidden=settings.forbid,
+                        folders_file=data_dir / "folders.json",
+                        parallel=settings.max_parallel_starts,
+                        log_bytes=settings.log_bytes_max,
+                        files=files,
+                    )
+                )
+            case _:
+                assert_never(kind)
+    return tuple(made)
+
+
+# --- surroundings ---------------------------------------------------------------------------------
+# Define what an agent gets from its host: clocks, random numbers and threads. The simulator
+# replaces them.
+
+Describe = Callable[
+    [Iterable[Runtime], tuple[DeviceOffer, ...], Iterable[str]], Awaitable[NodeDescription]
+]
+
+
+@frozen(kw_only=True)
+class Surroundings:
+    """The clocks, random numbers and threads that an agent uses, and the description of its
+    host."""
+
+    wall_ms: Callable[[], int] = wall_ms
+    boot_ms: Callable[[], int] = boot_ms
+    """Milliseconds since the host was booted; nobody sets this clock."""
+    rng: random.Random = Factory(random.Random)
+    calls: Callable[[str, int], Calls] = Calls
+    """Makes a group of threads for blocking calls, from its name and its size."""
+    describe: Describe = describe
+    fence: Fence | None = None
+    """Replaces the host's watchdog. An agent whose runtimes are replaced has no other fence."""

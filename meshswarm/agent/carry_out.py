@@ -6,15 +6,14 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import nullcontext
 from typing import Any
 
-from meshswarm.agent import last_line
+from meshswarm.agent import statuses
 from meshswarm.agent.fence.renewals import Renewals
 from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.network.traffic import Traffic
 from meshswarm.agent.part_restarts import in_words
 from meshswarm.agent.plan import seen
-from meshswarm.agent.probes.listeners import listeners_of
-from meshswarm.agent.runtimes.data_failures import DataGone, DataInUse
-from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
+from meshswarm.agent.probes.verdicts import listeners_of
+from meshswarm.agent.runtimes.interface import DataGone, DataInUse, Runtime, RuntimeFailure
 from meshswarm.agent.runtimes.procfs import PROC
 from meshswarm.agent.task_record import (
     Failure,
@@ -171,7 +170,7 @@ class StepRunner:
     async def last_line(self, record: TaskRecord) -> str:
         """Return the last line that the task wrote, or "" if it cannot be read."""
         runtime = self._runtimes.get(kind) if (kind := kind_of(record)) else None
-        return "" if runtime is None else await last_line.last_line(runtime, record.task_id)
+        return "" if runtime is None else await statuses.last_line(runtime, record.task_id)
 
 
 async def _until_listening(runtime: Runtime, record: TaskRecord) -> None:

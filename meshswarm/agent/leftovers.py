@@ -5,14 +5,14 @@ from pathlib import Path
 
 lazy from docker.errors import DockerException
 
-from meshswarm.agent.network import links, programs
-from meshswarm.agent.network.kernel import Kernel
+from meshswarm.agent.network import programs
+from meshswarm.agent.network.kernel import Kernel, present
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.network.devices import WIRE
 lazy from meshswarm.agent.runtimes.docker.containers.spec import helper_labels, own_filter
-lazy from meshswarm.agent.runtimes.docker.engine.clients import clients_of
+lazy from meshswarm.agent.runtimes.docker.engine.connection import clients_of
 
 _ENGINE_S = 60.0
 
@@ -42,7 +42,7 @@ def leave_overlay(node_id: NodeId, data_dir: Path) -> None:
     :raises MeshswarmError: if the kernel refuses.
     """
     Directory(data_dir).kill()
-    if programs.find("ip") and WIRE in links.present():
+    if programs.find("ip") and WIRE in present():
         with closing(Kernel(node_id, data_dir / "wireguard.key")) as kernel:
             kernel.clear()
         if kernel.problems:

@@ -18,8 +18,7 @@ from attrs import evolve
 from meshswarm.agent import manager_choice
 from meshswarm.agent.expiry_clock import ExpiryClock
 from meshswarm.agent.lease import Lease
-from meshswarm.agent.saved.epoch_file import EpochFile
-from meshswarm.agent.saved.last_contact import boot_ms
+from meshswarm.agent.saved.state_file import EpochFile, boot_ms
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.errors import Conflict, Denied, KeyRefused, MeshswarmError, Unavailable
 from meshswarm.formats import codec

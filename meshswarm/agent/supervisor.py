@@ -16,7 +16,7 @@ from functools import partial
 
 from attrs import Factory, define, evolve
 
-from meshswarm.agent import assignment_batches, last_line, plan, statuses
+from meshswarm.agent import plan, records_by_slot, statuses
 from meshswarm.agent.carry_out import StepRunner, kind_of
 from meshswarm.agent.fence.renewals import Renewals
 from meshswarm.agent.files.file_store import FileStore
@@ -53,8 +53,7 @@ from meshswarm.ids import Index, TaskId
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskStatus
 from meshswarm.pacing import wall_clock
-from meshswarm.pacing.loop_turns import Turns
-from meshswarm.pacing.waiting import wait_at_most
+from meshswarm.pacing.waiting import Turns, wait_at_most
 from meshswarm.store.assignments import AssignmentChange
 
 log = logging.getLogger(__name__)
@@ -206,7 +205,7 @@ class Supervisor:
                 f"the manager is at index {change.index}, behind this node's {self._heard}"
             )
         self._heard = change.index
-        if not self._untaken and assignment_batches.is_small(change, self._records):
+        if not self._untaken and records_by_slot.is_small(change, self._records):
             self._index = change.index
             self._take(change)
         else:
@@ -227,11 +226,11 @@ class Supervisor:
         while True:
             while self._untaken:
                 change = self._untaken[0]
-                for part in assignment_batches.parts_of(change, self._records):
+                for part in records_by_slot.parts_of(change, self._records):
                     await self._turns.next()
                     self._take(part)
                 found = self._records if change.full else self._records_of(self._slots.unassigned)
-                self._take(assignment_batches.found_meanwhile(change, found))
+                self._take(records_by_slot.found_meanwhile(change, found))
                 self._index = change.index
                 self._untaken.popleft()
             self._news.clear()
@@ -396,7 +395,7 @@ class Supervisor:
                     self._slots.drop(task_id)
                     self._changed.set()
                     return
-                case Report(status=status) if last_line.is_missing(record, status):
+                case Report(status=status) if statuses.is_missing(record, status):
                     line = await self.performer.last_line(record)
                     if (now := self._records.get(task_id)) is not None:
                         self._put(evolve(now, last_line=line))

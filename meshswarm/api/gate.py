@@ -6,15 +6,14 @@ from starlette.requests import HTTPConnection
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from meshswarm.api import git_hooks, login_page, origins
+from meshswarm.api import access, git_hooks
 from meshswarm.api.access import Login, NotLoggedIn, Way
-from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.credentials import Credentials
-from meshswarm.api.exchange import refusal, status_of
-from meshswarm.api.login import HOME, cookie_name
+from meshswarm.api.exchange import LOCAL_ADMIN, Backend, refusal, status_of
+from meshswarm.api.login import HOME, cookie_name, failed, not_logged_in
 from meshswarm.errors import Denied, Unavailable
 from meshswarm.model.credential import CredentialKind
-from meshswarm.pacing.loop_turns import Turns
+from meshswarm.pacing.waiting import Turns
 
 REQUESTS_PER_TURN = 16
 """How many requests over TCP and tunnels may begin in one turn of the event loop."""
@@ -50,9 +49,9 @@ class Gate:
 
     async def _admitted(self, request: HTTPConnection) -> Login | None:
         """Return the login; None at a public address. Raises `Denied` or `Unavailable`."""
-        origins.check_host(request, self._names)
+        access.check_host(request, self._names)
         if request.state.way is Way.SOCKET:
-            origins.check_origin(request, has_session=False)
+            access.check_origin(request, has_session=False)
             return Login(LOCAL_ADMIN)
         path = request.scope["path"]
         if path in ("/", "/healthz", "/readyz") or path.startswith(("/login/", "/ui/static/")):
@@ -66,7 +65,7 @@ class Gate:
                 f"the {kind.value} is not valid: it is unknown, has expired, or was revoked",
                 hint=_hint(request),
             )
-        origins.check_origin(request, has_session=kind is CredentialKind.SESSION)
+        access.check_origin(request, has_session=kind is CredentialKind.SESSION)
         return login
 
     async def _while_valid(self, login: Login, scope: Scope, receive: Receive, send: Send) -> None:
@@ -112,9 +111,9 @@ def _hint(request: HTTPConnection) -> str:
 def _refused(request: HTTPConnection, error: Denied | Unavailable) -> Response:
     is_browser = "text/html" in request.headers.get("accept", "")
     if is_browser and isinstance(error, Unavailable):
-        return login_page.failed("The login failed", error, status_of(error))
+        return failed("The login failed", error, status_of(error))
     if not isinstance(error, NotLoggedIn):
         return refusal(error)
-    response = login_page.not_logged_in() if is_browser else refusal(error)
+    response = not_logged_in() if is_browser else refusal(error)
     response.headers["www-authenticate"] = 'Bearer realm="meshswarm"'
     return response

@@ -1,17 +1,19 @@
-"""A client's attempts at one request: manager after manager, until one answers."""
+"""Send a client's requests to one manager after the other, until one answers."""
 
 import asyncio
 import os
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 
 from attrs import frozen
 
 from meshswarm.errors import (
     NO_QUORUM,
     NOTHING_CHANGED,
+    Conflict,
     Denied,
+    Invalid,
     KeyRefused,
     Locked,
     MeshswarmError,
@@ -19,7 +21,18 @@ from meshswarm.errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from meshswarm.formats.text_codes import UNKNOWN_TABLE
+from meshswarm.ids import NodeId
 from meshswarm.mesh.links import Link
+from meshswarm.mesh.node_links import NodeLink, reach
+from meshswarm.mesh.peers import Lane
+from meshswarm.mesh.requests import Chunk, Reply
+from meshswarm.store.tables import Table
+lazy from meshswarm.store.news import NEWS
+lazy from meshswarm.store.versions import UPGRADE_FIRST
+
+# --- attempts -------------------------------------------------------------------------------------
+# A client's attempts at one request: manager after manager, until one answers.
 
 PATIENCE_S = 10.0
 """The time for which a request is sent to one manager after the other before it fails."""
@@ -218,3 +231,121 @@ def denied(managers: Sequence[str]) -> Denied:
         hint="it was revoked, or belongs to another cluster: an admin of the cluster gives access "
         "with `meshswarm client add NAME --role ROLE`",
     )
+
+
+# --- manager calls --------------------------------------------------------------------------------
+# Send a client's requests to one manager after the other, until one answers.
+
+
+class ManagerCalls:
+    """Calls and streams to any of these managers."""
+
+    def __init__(self, links: Sequence[Link], patience: Patience) -> None:
+        self.links = list(links)
+        """The managers, the one that is asked first in front."""
+        self._patience = patience
+
+    @property
+    def asks_first(self) -> str:
+        """The name of the manager that is asked first: the leader, as far as this client knows."""
+        return self.links[0].peer.name
+
+    def dial(self, lane: Lane) -> None:
+        """Connect the lane of a later request now, while the requests before it are under way."""
+        self.links[0].open(lane)
+
+    async def call(
+        self,
+        lane: Lane,
+        method: str,
+        body: object,
+        *,
+        payloads: tuple[bytes, ...] = (),
+        repeatable: bool = False,
+    ) -> Reply:
+        """Return the first answer of a manager.
+
+        A request that changes nothing is `repeatable`, and never fails with `OutcomeUnknown`.
+        """
+        tries = Attempts(self.links, self._patience)
+        while (link := await tries.next()) is not None:
+            try:
+                reply = await link.call(lane, method, body, payloads, timeout_s=tries.try_s(link))
+            except Unavailable as error:
+                tries.note(link, error)
+            else:
+                self._prefer(link)
+                return reply
+        raise tries.error(repeatable=repeatable)
+
+    async def chunks(
+        self, lane: Lane, method: str, body: Callable[[], object], *, resume: bool = True
+    ) -> AsyncGenerator[Chunk]:
+        """Yield the chunks of a stream.
+
+        With `resume` a broken stream continues at another manager, with a new `body()`.
+        """
+        tries = Attempts(self.links, self._patience)
+        while (link := await tries.next()) is not None:
+            has_begun = False
+            try:
+                async with link.stream(lane, method, body()) as chunks:
+                    async for chunk in chunks:
+                        has_begun = True
+                        yield chunk
+                self._prefer(link)
+                return
+            except Unavailable as error:
+                if has_begun and not resume:
+                    raise
+                if has_begun:
+                    tries = Attempts(self.links, self._patience)
+                tries.note(link, error)
+        raise tries.error(repeatable=True)
+
+    async def reach(self, node_id: NodeId) -> NodeLink:
+        """Return the way to a node's agent. Raises `Unavailable` if no manager hears the node."""
+        return await reach(self.links, node_id)
+
+    def _prefer(self, link: Link) -> None:
+        if self.links[0] is not link:
+            self.links.remove(link)
+            self.links.insert(0, link)
+
+    def _turn_to(self, leader: tuple[bytes, ...]) -> None:
+        """Ask the leader first from now on. `leader` is empty if the answer did not name one."""
+        for link in self.links if leader else ():
+            if (link.peer.id.encode(),) == leader:
+                self._prefer(link)
+                return
+
+
+# --- known tables ---------------------------------------------------------------------------------
+# Find out which tables the managers know.
+
+MARKS = frozendict(knows_fetched=True, knows_vitals=True, knows_problems=True)
+"""Part of each request for rows. Without it, managers take the client for one before 0.6."""
+
+
+class KnownTables:
+    """The tables that a client may request, while some managers may run an earlier release."""
+
+    def __init__(self) -> None:
+        self._unknown: set[Table] = set()
+
+    def asked(self, tables: Iterable[Table]) -> dict[str, object]:
+        """Return the request for these tables, limited to tables that the managers know. Without
+        `tables`, request all."""
+        wanted = tuple(tables) or tuple(Table)
+        left = [table.value for table in wanted if table not in self._unknown]
+        return {"tables": left, **MARKS}
+
+    def forgo_new(self, error: Invalid) -> None:
+        """Request only the tables of the release before. Raises `error` again if new tables were
+        not its cause, and `Conflict` if the managers lack a table of release 0.6."""
+        if NEWS.tables - self._unknown:
+            self._unknown |= NEWS.tables
+        elif error.message.startswith(UNKNOWN_TABLE):
+            raise Conflict(f"the managers run a release before 0.6: {UPGRADE_FIRST}") from error
+        else:
+            raise error

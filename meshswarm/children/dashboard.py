@@ -4,19 +4,52 @@ The imports are lazy, so that each kind of work loads only its own modules.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+import re
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any
 
-from attrs import frozen
+from attrs import evolve, frozen
 
-from meshswarm.actions.child import Order, connected, send, serve
-from meshswarm.actions.events import Event, Notice
+from meshswarm.actions import jobs
+from meshswarm.actions.backups import copies, restoring, running
+from meshswarm.actions.child import Caller, Order, connected, send, serve
+from meshswarm.actions.events import Event, Notice, Progress, Tell, info, warn
+from meshswarm.actions.git import sources
+from meshswarm.actions.logs.choice import services_of
+from meshswarm.actions.logs.order import Line
+from meshswarm.actions.logs.read import LogRequest, read_logs
+from meshswarm.actions.nodes.availability import set_availability
+from meshswarm.actions.services import verbs
+from meshswarm.actions.simulation import lags_of, question_of, state_and_managers
+from meshswarm.actions.stacks import rollback
+from meshswarm.actions.stacks.deploy import deploy as deploy_stack
+from meshswarm.actions.stacks.dry_run import PlannedService
+from meshswarm.actions.stacks.dry_run import plan as plan_stack
+from meshswarm.actions.stacks.prepare import Choices
+from meshswarm.actions.stacks.verdicts import verdicts_of
+from meshswarm.actions.standby import takeovers
+from meshswarm.actions.volumes.survey import forget
+from meshswarm.actions.waiting.lines import Lines
+from meshswarm.actions.waiting.wait import LINES_MAX
+from meshswarm.answers import Answer
 from meshswarm.client import Client
-from meshswarm.errors import first_of
+from meshswarm.compose.load import UNNAMED, Loaded, load_pasted
+from meshswarm.errors import Conflict, Invalid, first_of
+from meshswarm.forecast.forecast import Forecast, forecast
+from meshswarm.forecast.serving_chart import NOBODY, SlotRow, slot_rows
+from meshswarm.formats import codec
 from meshswarm.formats.generated_code import cached_methods
-lazy from meshswarm.children.buttons import actions_for
-lazy from meshswarm.children.forecasts import all_verdicts, what_if
-lazy from meshswarm.children.log_search import search
-lazy from meshswarm.children.pasted_stack import deploy, plan
+from meshswarm.formats.wording import count
+from meshswarm.model.node import Availability
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.explain.ways_out import outage_of
+from meshswarm.reports.plain import plain
+from meshswarm.reports.verdict import Verdict
+from meshswarm.reports.wording import node_name
+from meshswarm.store.view import Table, View
 
 
 @frozen
@@ -51,6 +84,267 @@ def _results(order: Order) -> Iterator[tuple[str, object]]:
         yield from {"what-if": what_if, "plan": plan, "deploy": deploy}[order["work"]](
             manager, order
         )
+
+
+# --- buttons --------------------------------------------------------------------------------------
+# Map the buttons of `api.dashboard.verbs` to actions. The page shows their progress.
+
+
+async def restore(client: Client, name: str) -> None:
+    """Begin to restore a service, unless its data has returned since the page was drawn."""
+    view = await client.read()
+    slot = view.held_volumes.get(name)
+    outage = outage_of(view, view.find_service(slot.service if slot else name, to_act=True))
+    if outage is None or outage.is_restoring:
+        raise Conflict(f"{name} does not wait for you any more", hint=f"meshswarm why {name}")
+    await restoring.begin(client, restoring.planned(view, name))
+
+
+async def drill(client: Client) -> None:
+    """Begin the drills of the newest backup."""
+    await restoring.begin(client, restoring.planned_drills(await client.read(*restoring.TABLES)))
+
+
+async def take_over(client: Client, name: str) -> None:
+    """Let a standby take the volume over although its copy is old."""
+    plan = await takeovers.plan_takeover(client, volume=name)
+    await takeovers.take_over(client, plan=plan, wait_s=None)
+
+
+async def fail_back(client: Client, name: str) -> None:
+    """Begin the return to retained data, unless the primary is back since the page was drawn."""
+    plan = await copies.plan_failback(client, volume=name)
+    if not isinstance(plan, copies.PlannedRescue):
+        raise Conflict(f"{name} does not wait for you any more", hint="meshswarm volume ls")
+    await copies.fail_back(client, plan, wait_s=None)
+
+
+async def roll_back(client: Client, stack: str, to: int, tell: Tell, *, with_secrets: bool) -> None:
+    """Begin to return a stack to a revision."""
+    plan = await rollback.plan_rollback(client, stack, to, tell=tell)
+    await rollback.roll_back(client, plan, with_secrets=with_secrets, wait_s=None, tell=tell)
+
+
+def actions_for(
+    client: Client, fields: Mapping[str, str], tell: Tell
+) -> dict[str, Callable[[], Awaitable[object]]]:
+    """Return the action of each verb, for the checked fields of a request."""
+    service, stack, job, source, node = (
+        fields.get(key, "") for key in ("service", "stack", "job", "source", "node")
+    )
+
+    def begin(action: Callable[..., Awaitable[object]], *arguments: object) -> Awaitable[object]:
+        return action(client, *arguments, wait_s=None, tell=tell)
+
+    def go_back(*, with_secrets: bool) -> Awaitable[None]:
+        return roll_back(client, stack, int(fields["to"]), tell, with_secrets=with_secrets)
+
+    set_node = partial(begin, partial(set_availability, drain_s=0.0), [node])
+    return {
+        "service-scale": lambda: begin(verbs.scale, [(service, int(fields["replicas"]))]),
+        "service-restart": lambda: begin(verbs.restart, [service]),
+        "service-rollback": lambda: begin(verbs.rollback, service, int(fields["to"])),
+        "service-pause": lambda: verbs.pause(client, service, tell=tell),
+        "service-resume": lambda: begin(verbs.resume, service),
+        "service-rm": lambda: begin(verbs.remove, [service]),
+        "stack-rollback": lambda: go_back(with_secrets=False),
+        "stack-rollback-secrets": lambda: go_back(with_secrets=True),
+        "stack-rm": lambda: begin(verbs.remove_stacks, [stack]),
+        "git-sync": lambda: begin(sources.sync_source, source, None),
+        "git-pause": lambda: sources.pause_source(client, source, is_paused=True),
+        "git-resume": lambda: sources.pause_source(client, source, is_paused=False),
+        "job-run": lambda: begin(jobs.run, job),
+        "job-pause": lambda: jobs.pause(client, job, is_paused=True),
+        "job-resume": lambda: jobs.pause(client, job, is_paused=False),
+        "job-cancel": lambda: begin(jobs.cancel, [job]),
+        "node-drain": lambda: set_node(Availability.DRAIN),
+        "node-pause": lambda: set_node(Availability.PAUSE),
+        "node-activate": lambda: set_node(Availability.ACTIVE),
+        "backup-run": lambda: running.run(client, detach=True, tell=tell),
+        "backup-drill": lambda: drill(client),
+        "backup-restore": lambda: restore(client, service),
+        "volume-takeover": lambda: take_over(client, fields["volume"]),
+        "volume-failback": lambda: fail_back(client, fields["volume"]),
+        "volume-forget": lambda: forget(client, fields["volumes"].split(), [node], tell=tell),
+    }
+
+
+# --- forecasts ------------------------------------------------------------------------------------
+# `simulate --kill` and `simulate --drain`, with the values that the dashboard draws.
+
+MAX_ROWS = 40
+"""The number of slots in a chart, the worst first. The others are counted."""
+
+OTHERS_S = 20.0
+"""After this time no forecast for another node begins."""
+
+
+def what_if(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
+    """Yield the forecast for the first of the order's nodes, then an outcome for each other one."""
+
+    async def read(client: Client) -> tuple[View, list[Answer], Mapping[Any, int | None]]:
+        view, answers = await state_and_managers(client)
+        return view, answers, await lags_of(client, view) if view.volume_sets else {}
+
+    view, answers, lags = options.ask(read)
+    began = time.monotonic()
+    for number, node in enumerate(order["nodes"]):
+        if number and time.monotonic() - began > OTHERS_S:
+            return
+        kill, drain = ([node], []) if order["event"] == "kill" else ([], [node])
+        question = evolve(question_of(view, answers, kill=kill, drain=drain), lags=lags)
+        found = forecast(view, question, now_ms())
+        # Tasks that fail and restart by themselves are not part of the answer.
+        rows = [row for row in slot_rows(found) if row.served]
+        shown = {"node": node, **outcome(found, rows)}
+        if not number:
+            shown |= {
+                "down_ms": question.policy.down_ms if kill else 0,
+                "start_ms": question.assumed.start_ms,
+                "span_ms": question.span_ms,
+            }
+        yield "other" if number else "forecast", shown
+
+
+def all_verdicts(options: Caller) -> Iterator[tuple[str, object]]:
+    """Yield the verdict of each stack."""
+
+    async def judge(client: Client) -> list[Verdict]:
+        return await verdicts_of(client, await client.read(), budget_s=OTHERS_S)
+
+    return (("verdict", codec.unstructure(verdict)) for verdict in options.ask(judge))
+
+
+def outcome(found: Forecast, rows: Collection[SlotRow]) -> dict[str, object]:
+    """Return these rows of the forecast, and which of their services suffer."""
+    touched = {row.service for row in rows}
+    services = [forecast for forecast in found.services if forecast.name in touched]
+    unserved = {row.service for row in rows if any(kind == NOBODY for _, kind in row.spans)}
+    out = {forecast.name for forecast in services if forecast.is_out}
+    away = [
+        forecast
+        for forecast in services
+        if forecast.name in unserved - out and forecast.longest_outage_ms
+    ]
+    short = {row.service for row in rows if row.reason} - out
+
+    def badness(row: SlotRow) -> tuple[bool, bool, bool]:
+        return row.service not in out, row.service not in unserved, not row.reason
+
+    return {
+        "has_quorum": found.has_quorum,
+        "out": sorted(out),
+        "away": {forecast.name: forecast.longest_outage_ms for forecast in away},
+        "short": sorted(short),
+        "standby": [
+            (forecast.name, text) for forecast in found.services for text in forecast.standby
+        ][:MAX_ROWS],
+        "rows": plain(sorted(rows, key=badness)[:MAX_ROWS]),
+        "more_rows": max(0, len(rows) - MAX_ROWS),
+        "untouched": len(found.services) - len(services),
+    }
+
+
+# --- log search -----------------------------------------------------------------------------------
+# Find the last lines of some logs that contain a text.
+
+
+async def search(client: Client, order: Mapping[str, Any], tell: Tell) -> dict[str, object]:
+    """Return the number of matching lines, and the time, task and text of the last ones."""
+    view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
+    last: deque[Line] = deque(maxlen=order["lines"])
+    total = 0
+
+    async def keep(lines: Sequence[Line]) -> None:
+        nonlocal total
+        total += len(lines)
+        last.extend(lines)
+
+    grep = re.compile(re.escape(order["text"]), re.IGNORECASE)
+    request = LogRequest(targets=services_of(view, order["target"]), tail=order["tail"], grep=grep)
+    await read_logs(client, request, keep, tell)
+    return {
+        "total": total,
+        "lines": [(line.at_ms, line.label, line.text[: order["chars"]]) for line in last],
+    }
+
+
+# --- pasted stack ---------------------------------------------------------------------------------
+# `plan` and `deploy` for a Compose file that was pasted into the dashboard.
+
+
+def plan(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
+    """Yield the plan: a row for each service of the stack, and the forecast of the change."""
+    try:
+        loaded = _loaded(order)
+    except Invalid as error:
+        if list(error.details) != [UNNAMED]:
+            raise
+        yield "unnamed", None
+        return
+    warn(options.on_notice, loaded.warnings)
+    found = options.ask(lambda client: plan_stack(client, loaded, tell=options.on_notice))
+    made, foreseen, states = found.changes, found.forecast, found.dry_run
+    kept = [name for name, effect in states.effects if effect == "unchanged"]
+    services = [*made.services, *(PlannedService(name=name, action="keep") for name in kept)]
+    changed = {service.name for service in made.services}
+    rows = [row for row in slot_rows(foreseen) if row.service in changed] if foreseen else []
+    specs = (*loaded.spec.jobs, *(job.spec for job in states.before.jobs.values()))
+    jobs = {job.name for job in specs} - {service.name for service in loaded.spec.services}
+    yield (
+        "plan",
+        {
+            "stack": made.stack,
+            "services": [
+                _row(service, states.before, service.name in jobs) for service in services
+            ],
+            "forecast": outcome(foreseen, rows) | {"untouched": 0} if foreseen else None,
+        },
+    )
+
+
+def deploy(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
+    """Deploy the stack and wait until it runs. It may remove only what the user has agreed to."""
+    loaded, choices = _loaded(order), Choices(may_remove=order["removes"])
+    yield "stack", loaded.spec.name
+    lines = Lines(most=LINES_MAX)
+
+    def tell(event: Event) -> None:
+        for notice in (
+            map(info, lines.after(event.slots)) if isinstance(event, Progress) else [event]
+        ):
+            options.on_notice(notice)
+
+    options.ask(partial(deploy_stack, loaded=loaded, choices=choices, tell=tell))
+
+
+def _loaded(order: dict[str, Any]) -> Loaded:
+    return load_pasted(order["file"].encode(), order["variables"].encode(), order["name"] or None)
+
+
+def _row(planned: PlannedService, before: View, is_job: bool) -> dict[str, object]:
+    """Return what happens to the service in words, and the nodes of its tasks."""
+    present = before.service_named(planned.name)
+    live = [task for task in before.tasks_of(present.id) if task.is_live] if present else []
+    placed = [task.node for task in planned.tasks if task.node]
+    what = [str(change).replace(" -> ", " → ") for change in planned.changes]
+    if planned.action == "create" and planned.tasks:
+        what.append(count(len(planned.tasks), "task"))
+    elif planned.action in ("keep", "remove") and live:
+        tasks = count(len(live), "task")
+        what.append(f"stops {tasks}" if planned.action == "remove" else f"keeps {tasks}")
+    if planned.replaced:
+        what.append(planned.replacing)
+    return {
+        "name": planned.name,
+        "action": planned.action,
+        "is_job": is_job,
+        "what": "; ".join(["a job", *what] if is_job else what),
+        "nodes": sorted(
+            {*placed, *filter(None, (node_name(before, task.node_id) for task in live))}
+        ),
+        "waits": [[task.slot, task.message] for task in planned.tasks if not task.node][:1],
+    }
 
 
 if __name__ == "__main__":

@@ -23,9 +23,8 @@ from attrs import evolve
 from typer.main import get_command
 
 from meshswarm import __version__
-from meshswarm.cli.arguments import HELP_OPTIONS
 from meshswarm.cli.contexts import connection
-from meshswarm.cli.lazy import lazy_group
+from meshswarm.cli.lazy import HELP_OPTIONS, lazy_group
 from meshswarm.cli.terminal.messages import accept_any_text, say, say_error
 from meshswarm.cli.terminal.options import Connect, Format, Options, Output, When, options_of
 from meshswarm.cli.terminal.plain_streams import open_closed_streams, plain_streams
@@ -52,14 +51,14 @@ COMMANDS = {
     "deploy": "meshswarm.cli.stacks.deploy:deploy",
     "plan": "meshswarm.cli.stacks.plan:plan",
     "ps": "meshswarm.cli.tasks.ps:ps",
-    "logs": "meshswarm.cli.logs.commands:logs",
+    "logs": "meshswarm.cli.logs:logs",
     "why": "meshswarm.cli.services.why:why",
-    "rebalance": "meshswarm.cli.nodes.rebalance:rebalance",
+    "rebalance": "meshswarm.cli.nodes.commands:rebalance",
     "prune": "meshswarm.cli.disks.commands:prune",
     "simulate": "meshswarm.cli.simulate.commands:simulate",
-    "events": "meshswarm.cli.events.commands:events",
+    "events": "meshswarm.cli.events:events",
     "top": "meshswarm.cli.tasks.top:top",
-    "dashboard": "meshswarm.cli.dashboard.commands:dashboard",
+    "dashboard": "meshswarm.cli.dashboard:dashboard",
     "exec": "meshswarm.cli.tasks.execute:exec_",
     "run": "meshswarm.cli.tasks.execute:run",
     "port-forward": "meshswarm.cli.tasks.port_forward:port_forward",
@@ -71,21 +70,21 @@ COMMANDS = {
     "context": "meshswarm.cli.contexts.commands:app",
     "cluster": "meshswarm.cli.cluster.commands:app",
     "node": "meshswarm.cli.nodes.commands:app",
-    "client": "meshswarm.cli.clients.commands:app",
+    "client": "meshswarm.cli.clients:app",
     "stack": "meshswarm.cli.stacks.commands:app",
     "service": "meshswarm.cli.services.commands:app",
-    "job": "meshswarm.cli.jobs.commands:app",
+    "job": "meshswarm.cli.jobs:app",
     "journal": "meshswarm.cli.cluster.journal:app",
     "compose": "meshswarm.cli.stacks.compose:app",
     "config": "meshswarm.cli.configs.commands:app",
     "secret": "meshswarm.cli.configs.secret:app",
-    "registry": "meshswarm.cli.registries.commands:app",
-    "image": "meshswarm.cli.images.commands:app",
-    "network": "meshswarm.cli.networks.commands:app",
+    "registry": "meshswarm.cli.registries:app",
+    "image": "meshswarm.cli.images:app",
+    "network": "meshswarm.cli.networks:app",
     "volume": "meshswarm.cli.volumes.commands:app",
     "backup": "meshswarm.cli.backup.backup_commands:app",
     "entry": "meshswarm.cli.entry.commands:app",
-    "alert": "meshswarm.cli.alerts.commands:app",
+    "alert": "meshswarm.cli.alerts:app",
     "git": "meshswarm.cli.git.commands:app",
     "import": "meshswarm.cli.swarm_import.commands:app",
     "dev": "meshswarm.cli.dev.commands:app",

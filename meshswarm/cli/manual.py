@@ -13,8 +13,8 @@ lazy from rich.markdown import Markdown
 lazy from rich.theme import Theme
 
 import meshswarm
-from meshswarm.cli.help_groups import write_groups
 from meshswarm.cli.lazy import outlined
+from meshswarm.cli.suggestions import write_groups
 from meshswarm.cli.terminal.options import Options, options_of
 from meshswarm.cli.terminal.output import is_terminal, terminal_width
 from meshswarm.cli.terminal.plain_streams import unfiltered

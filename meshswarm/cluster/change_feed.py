@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from operator import itemgetter
 
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.pacing.loop_turns import Turns
+from meshswarm.pacing.waiting import Turns
 from meshswarm.store.assignments import concerns_all_nodes
 from meshswarm.store.view import Key, Table, View
 

@@ -15,7 +15,7 @@ from meshswarm.cluster.change_feed import Watch
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.control.decide import DECISIVE, Decision, decide
 from meshswarm.control.nodes.events import leads, node_events
-from meshswarm.control.pass_cache import Kept
+from meshswarm.control.pass_state import Kept
 from meshswarm.control.scheduling.rebalance import Rounds
 from meshswarm.errors import Unavailable
 from meshswarm.formats.wording import span

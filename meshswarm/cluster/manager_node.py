@@ -7,42 +7,41 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.cluster.agents.awake_clock import AwakeClock
-from meshswarm.cluster.agents.last_heard import LastHeard
+from meshswarm.cluster.agents.last_heard import AwakeClock, LastHeard
 from meshswarm.cluster.agents.relay import Relay
 from meshswarm.cluster.agents.sessions import AgentSessions
-from meshswarm.cluster.agreed_clock import HostClocks
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.clients.history import History
-from meshswarm.cluster.clients.http_access import HttpAccess
-from meshswarm.cluster.clients.http_tunnels import HttpTunnels
+from meshswarm.cluster.clients.http_access import HttpAccess, HttpTunnels
 from meshswarm.cluster.clients.rpc_handlers import RpcHandlers
 from meshswarm.cluster.consensus import wire
-from meshswarm.cluster.consensus.divergence import Divergence
-from meshswarm.cluster.consensus.divergence_note import refuse_diverged
+from meshswarm.cluster.consensus.divergence import Divergence, refuse_diverged
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
-from meshswarm.cluster.consensus.start import recovered_core, seek_leader
+from meshswarm.cluster.consensus.start import (
+    epoch_of,
+    last_written_ms,
+    log_damage,
+    recovered_core,
+    seek_leader,
+    snapshot_view,
+)
 from meshswarm.cluster.control_loop import ControlLoop
 from meshswarm.cluster.journal.journal import Journal, Recovered
 from meshswarm.cluster.keys.data_protection import DataProtection
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
-from meshswarm.cluster.members.epochs import Epochs, named
+from meshswarm.cluster.log_clock import HostClocks
+from meshswarm.cluster.members.epochs import Epochs, named, note_outdated, retain_outdated
 from meshswarm.cluster.members.joining import Joining
-from meshswarm.cluster.members.member_changes import MemberChanges
-from meshswarm.cluster.members.membership import Membership
-from meshswarm.cluster.members.outdated_data import note_outdated, retain_outdated
-from meshswarm.cluster.members.reachability import Reachability
-from meshswarm.cluster.members.rosters import Rosters
+from meshswarm.cluster.members.member_changes import MemberChanges, Reachability
+from meshswarm.cluster.members.membership import Membership, Rosters
 from meshswarm.cluster.members.version_filter import VersionFilter
 from meshswarm.cluster.members.witness import hand_over_at_once, spare_witnesses
-from meshswarm.cluster.recovered_data import epoch_of, last_written_ms, log_damage, snapshot_view
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.cluster.status import manager_status
 from meshswarm.errors import Unavailable
 from meshswarm.formats import codec
-from meshswarm.formats.encryption.data_keys import DataKey
-from meshswarm.formats.encryption.key_file import wrapping_key
+from meshswarm.formats.encryption.key_file import DataKey, wrapping_key
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair, raw

@@ -12,7 +12,7 @@ from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.journal.journal import Journal
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.settings import ClusterSettings
-from meshswarm.control.nodes.mass_outage import tell_mass_outage
+from meshswarm.control.nodes.states import tell_mass_outage
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.store.view import View

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from attrs import frozen
 
 from meshswarm.errors import Invalid
-from meshswarm.formats.pasted_text import oddities
+from meshswarm.formats.toml_schema import oddities
 from meshswarm.formats.wording import first_few
 
 MAX_TOLD = 100

@@ -4,7 +4,7 @@ It makes a `StackSpec` and warnings from Compose text, or reports all errors at 
 """
 
 import posixpath
-from collections.abc import Mapping
+from collections.abc import Container, Iterator, Mapping
 
 from attrs import Factory, evolve, frozen
 
@@ -12,33 +12,34 @@ from meshswarm.compose import stack_name
 from meshswarm.compose.attributes import value_types
 from meshswarm.compose.attributes.located_value import Cursor, Section, Session
 from meshswarm.compose.attributes.table import TABLE
-from meshswarm.compose.convert import profiles, volumes_from
+from meshswarm.compose.convert import dependencies, mounts
 from meshswarm.compose.convert import stack as convert
 from meshswarm.compose.convert.build_specs import Build, builds_of
 from meshswarm.compose.convert.files import Content
 from meshswarm.compose.convert.image_updates import with_rehearsed_updates
 from meshswarm.compose.convert.project_files import (
     FilePacker,
+    FolderEntry,
     FolderUse,
     Look,
     Taken,
     Writable,
     with_files,
 )
-from meshswarm.compose.convert.shared_folders import with_services, with_shared_folders
+from meshswarm.compose.convert.shared_namespaces import with_services, with_shared_folders
 from meshswarm.compose.convert.standby import exempt_in
 from meshswarm.compose.convert.volume_backups import with_backups
 from meshswarm.compose.default_names import normalised
-from meshswarm.compose.default_stack import WithheldFiles, default_projects
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.project import Project, SourceFile, variables_of
-from meshswarm.compose.source import older_forms, yaml_source
+from meshswarm.compose.source import node_forms, yaml_source
 from meshswarm.compose.source.assembly import Assembler, Read
 from meshswarm.compose.source.interpolate import Decrypt, Variables, is_clean
 from meshswarm.compose.source.yaml_source import MAIN, Origin
+from meshswarm.compose.stack_name import NO_NAME, WithheldFiles, default_projects
 from meshswarm.errors import Invalid
-from meshswarm.model.cron_labels import checked_cron_job, is_cron_job
 from meshswarm.model.given_names import Declared
+from meshswarm.model.job import checked_cron_job, is_cron_job
 from meshswarm.model.rollout import FailureAction
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
@@ -161,9 +162,9 @@ def resolved(
     )
     left_out: tuple[yaml_source.Entry, ...] = ()
     if root is not None:
-        root = older_forms.renewed(root, report)
+        root = node_forms.renewed(root, report)
         # Without any profile, "" is chosen: `profiles: ["${GPU:-}"]` then means always.
-        root, left_out = profiles.chosen(root, frozenset(chosen))
+        root, left_out = dependencies.chosen(root, frozenset(chosen))
     return root, Session(
         table=TABLE,
         report=report,
@@ -237,7 +238,7 @@ def _made(cursor: Cursor, project: Project, read: Read, look: Look | None) -> Lo
     _check_left_out(cursor.session)
     if root is None:
         return None
-    root = volumes_from.with_shared(root)
+    root = mounts.with_shared(root)
     spec, files = convert.stack_spec(root, name=name, read=read)
     taken: tuple[Taken, ...] = ()
     writable: tuple[Writable, ...] = ()
@@ -314,3 +315,77 @@ def _without_waits(spec: ServiceSpec, scheduled: set[str], section: Section) -> 
         dependency for dependency in spec.depends_on if dependency.service not in scheduled
     )
     return evolve(spec, depends_on=waits)
+
+
+# --- pasted ---------------------------------------------------------------------------------------
+# Read a Compose file that was pasted into the dashboard.
+#
+# Such a file has no project folder and no environment. It must get neither from the manager that
+# reads it, so every other file is refused, and its variables are those that were pasted with it.
+
+FILE = "compose.yml"
+
+UNNAMED = f"{FILE}: the stack has no name; type one, or write `name:` in the file"
+
+_FOLDER = "/(-)"
+"""Stands for the project's folder. Its name gives no name for the stack."""
+
+_NO_FILES = "a pasted file has no other files; use `meshswarm up` in the project's folder"
+
+
+def load_pasted(text: bytes, variables: bytes, name: str | None) -> Loaded:
+    """Return the stack of this text. `variables` is the content of its `.env`.
+
+    :raises Invalid: with a detail for each error, as `load_project` does.
+    """
+
+    def read(path: str) -> bytes:
+        if path != f"{_FOLDER}/.env":
+            raise OSError(_NO_FILES)
+        return variables
+
+    def look(path: str, limit: int) -> tuple[FolderEntry, ...]:
+        raise OSError(f"cannot be sent: {_NO_FILES}")
+
+    source = SourceFile(shown=FILE, path=f"{_FOLDER}/{FILE}", data=text)
+    project = Project(files=(source,), directory=_FOLDER, environment={}, name=name)
+    try:
+        loaded = load_project(project, read, look)
+    except Invalid as error:
+        raise Invalid(
+            error.message, details=[_reworded(detail) for detail in error.details]
+        ) from error
+    faults = [f"{line}; give it a value under Variables" for line in loaded.unset]
+    if loaded.builds or loaded.writable:
+        root, _ = resolved(project, read, Report(FILE))
+        mounting = {
+            writable.service.removeprefix(f"{loaded.spec.name}_") for writable in loaded.writable
+        }
+        faults += _needs_of_folder(root, mounting)
+    if not faults and (loaded.writable or _FOLDER in repr(loaded.spec)):
+        faults.append(f"{FILE}: has a relative path, but {_NO_FILES}")
+    if faults:
+        raise Invalid(f"{FILE} needs more than was pasted", details=faults)
+    return loaded
+
+
+def _reworded(detail: str) -> str:
+    if NO_NAME in detail:
+        return UNNAMED
+    return detail.replace(f"{_FOLDER}/", "").replace(_FOLDER, ".")
+
+
+def _needs_of_folder(root: yaml_source.Mapping | None, mounting: Container[str]) -> Iterator[str]:
+    """Yield an error for each `build`, and for the `volumes` of the services in `mounting`."""
+    for group in _entries(root):
+        for other in _entries(group.value) if group.key in ("services", "jobs") else ():
+            for entry in _entries(other.value):
+                place = f"{FILE}:{entry.line}: {group.key}.{other.key}.{entry.key}"
+                if entry.key == "build":
+                    yield f"{place}: {_NO_FILES}"
+                elif entry.key == "volumes" and other.key in mounting:
+                    yield f"{place}: has a relative path, but {_NO_FILES}"
+
+
+def _entries(node: object) -> tuple[yaml_source.Entry, ...]:
+    return tuple(node.entries) if isinstance(node, yaml_source.Mapping) else ()

@@ -7,7 +7,7 @@ from attrs import evolve, frozen
 
 from meshswarm.compose.default_names import NAMES, OVERRIDES
 from meshswarm.compose.diagnostics import Report
-from meshswarm.compose.source import encrypted_variables
+from meshswarm.compose.source import dotenv
 from meshswarm.compose.source.assembly import Read
 from meshswarm.compose.source.interpolate import Budget, Decrypt, Encrypted, Variables
 from meshswarm.errors import Invalid, NotFound
@@ -113,7 +113,7 @@ def variables_of(
             if project.env_files:
                 report.fault(0, "", "there is no such file", file=shown)
             continue
-        found |= encrypted_variables.parse(data, report, file=shown, outer=outer, before=found)
+        found |= dotenv.parse_encrypted(data, report, file=shown, outer=outer, before=found)
     values = {**found, **project.environment}
     for name in _SETTINGS:
         if isinstance(value := values.get(name), Encrypted):

@@ -29,8 +29,7 @@ from meshswarm.settings import (
     load_client_context,
     load_settings,
 )
-lazy from meshswarm.node.roster_file import RosterFile
-lazy from meshswarm.node.start import start_of
+lazy from meshswarm.node.start import RosterFile, start_of
 
 FILE_BYTES_MAX = 2 * LINE_LENGTH_MAX
 """How much of a file is searched for a line to paste."""

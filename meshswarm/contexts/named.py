@@ -1,13 +1,14 @@
 """Read contexts with their keys, and write and remove those with names."""
 
+import json
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from meshswarm.contexts.files import DEV, SYSTEM, USER, built_in_contexts, named_folder
 from meshswarm.contexts.line import PortableContext, context_in
-from meshswarm.contexts.text import context_text
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
 from meshswarm.mesh import keys
-from meshswarm.settings import ClusterSection
+from meshswarm.settings import ClusterSection, ManagerRow
 
 
 def portable(file: Path) -> PortableContext:
@@ -88,3 +89,34 @@ def check_name(name: str) -> None:
         ClusterSection(id=name, name=name)  # type: ignore[arg-type]
     except ValueError as error:
         raise Invalid(f"not a valid name for a context: {error}") from error
+
+
+# --- text -----------------------------------------------------------------------------------------
+# Write settings as TOML: one section, and the whole file of a client context.
+
+
+def toml_section(name: str, values: Mapping[str, object]) -> str:
+    """Return a TOML table.
+
+    Strings and lists of strings are written as in JSON, which is also valid TOML.
+    """
+    lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in values.items()]
+    return "\n".join([f"[{name}]", *lines, ""])
+
+
+def context_text(
+    cluster: ClusterSection, client: str, key_file: str, managers: Iterable[ManagerRow]
+) -> str:
+    """Return the file with which the client of this name reaches these managers."""
+    rows = [
+        {"name": row.name, "address": row.address, "public_key": row.public_key.decode()}
+        for row in managers
+    ]
+    return "\n".join(
+        [
+            "# How a client reaches the managers, and the key by which they recognise it.\n",
+            toml_section("cluster", {"id": cluster.id, "name": cluster.name}),
+            toml_section("client", {"name": client, "key_file": key_file}),
+            *(toml_section("[managers]", row) for row in rows),
+        ]
+    )

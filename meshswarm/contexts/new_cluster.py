@@ -11,7 +11,7 @@ from pathlib import Path
 
 from attrs import frozen
 
-from meshswarm.contexts.text import context_text, toml_section
+from meshswarm.contexts.named import context_text, toml_section
 from meshswarm.errors import Conflict, Invalid, MeshswarmError
 from meshswarm.ids import ClusterId, digest_id
 from meshswarm.mesh import keys

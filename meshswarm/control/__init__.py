@@ -2,7 +2,7 @@
 
 `decide(view, dirty, liveness, policy, now_ms)` makes one pass and returns its commands. The order
 of a pass: `owners` and `volumes` (which only record), `nodes`, `standby` and `jobs`; then for each
-service `services` (with `rollouts`), `scheduling` and `services.reaper`; then an explanation for
+service `services` (with `rollouts`), `scheduling` and `services.reconcile`; then an explanation for
 each waiting task; finally the nodes of `standby` copies, and the outcomes of `stack_revisions`.
 
 *Invariants:*

@@ -3,7 +3,7 @@
 from itertools import pairwise
 
 from meshswarm.store.log_times import event_times
-from meshswarm.store.topics.clock import SetClockBack
+from meshswarm.store.topics.cluster import SetClockBack
 from meshswarm.store.view import View
 
 AHEAD_MS = 5_000

@@ -10,11 +10,11 @@ from attrs import evolve
 
 from meshswarm.control.pass_state import PassState
 from meshswarm.ids import ServiceId
-from meshswarm.model import addresses
+from meshswarm.model import network
 from meshswarm.model.network import Network, NetworkUse
 from meshswarm.model.service import Service
-from meshswarm.store.lookups.networks import Users, pool_of
-from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
+from meshswarm.store.lookups.ports import Users, pool_of
+from meshswarm.store.topics.cluster import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.view import Key, Table, View
 
 _AGAIN = (Table.NETWORKS, "")
@@ -46,7 +46,7 @@ def keep_networks(state: PassState, changed: frozenset[Key] | None) -> None:
 def _numberings(view: View, pool: str) -> Iterator[NumberNode]:
     """Yield a number for each node that needs one. A node with another pool loses its number."""
     taken = {node.number for node in view.nodes.values()}
-    free = (number for number in addresses.NODES if number not in taken)
+    free = (number for number in network.NODES if number not in taken)
     for node in view.sorted_nodes():
         wire = node.description.wire
         if node.number and wire.pool not in ("", pool):
@@ -93,7 +93,7 @@ def _has_local_tasks(view: View, name: str, users: Users) -> bool:
 def _new(view: View, pool: str, name: str) -> Network | None:
     """Return a network with a free subnet; None if there is none, or no node could join it."""
     taken = {row.number for row in view.networks.values()}
-    numbers = addresses.going_round(addresses.network_numbers(pool), name)
+    numbers = network.going_round(network.network_numbers(pool), name)
     number = next((number for number in numbers if number not in taken), None)
     mtus = [node.description.wire.mtu for node in view.nodes.values() if node.is_wired]
     if number is None or not mtus:
@@ -106,9 +106,9 @@ def _virtual_addresses(row: Network, users: Users) -> dict[ServiceId, str]:
     found = {service.id: row.services.get(service.id, "") for service, _ in users}
     taken = set(found.values()) - {""}
     for service, _ in users:
-        has_free_address = len(taken) < addresses.MAX_ADDRESSED_SERVICES
+        has_free_address = len(taken) < network.MAX_ADDRESSED_SERVICES
         if has_free_address and not found[service.id] and not service.spec.mode.is_job:
-            address = addresses.free_address(row.subnet, addresses.SERVICES, service.id, taken)
+            address = network.free_address(row.subnet, network.SERVICES, service.id, taken)
             found[service.id] = address or ""
             taken.add(found[service.id])
     return found

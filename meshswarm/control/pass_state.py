@@ -4,14 +4,14 @@ from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager
 from functools import cached_property
 
-from attrs import evolve
+from attrs import Factory, define, evolve
 
 from meshswarm.control.nodes.liveness import ALWAYS_MS
-from meshswarm.control.pass_cache import Kept
 from meshswarm.control.scheduling.filters import BY_RUNTIME, first_refusal
 from meshswarm.control.scheduling.loads import (
     Claim,
     Load,
+    Loads,
     More,
     by_node,
     followed,
@@ -19,7 +19,7 @@ from meshswarm.control.scheduling.loads import (
     more_of,
     part_of,
 )
-from meshswarm.control.services.idle_slots import GONE, ServiceSlots, drained_nodes
+from meshswarm.control.services.idle_slots import GONE, IdleSlots, ServiceSlots, drained_nodes
 from meshswarm.control.volumes.home import Home
 from meshswarm.control.volumes.users import VolumeUsers
 from meshswarm.errors import MeshswarmError
@@ -442,3 +442,19 @@ class PassState:
                     self.loads.pop(node_id, None)
             case _:
                 return
+
+
+# --- pass cache -----------------------------------------------------------------------------------
+# Keep results of one pass for the next one.
+
+
+@define
+class Kept:
+    """Results that were computed from rows, and hold while these rows are unchanged. They alter no
+    decision."""
+
+    loads: Loads = Factory(Loads)
+    resting: IdleSlots = Factory(IdleSlots)
+    volume_users: VolumeUsers = Factory(VolumeUsers)
+    quiet_view: View | None = None
+    """The view of the last pass, if that pass has decided nothing."""

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable
 
 from meshswarm.control.colocation.groups import groups_in
-from meshswarm.control.scheduling.company import needed_by
+from meshswarm.control.scheduling.beside import needed_by
 from meshswarm.control.scheduling.preempt import has_preempted
 from meshswarm.control.scheduling.priorities import priority_of
 from meshswarm.control.services.idle_slots import drained_nodes

@@ -11,8 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from meshswarm.entry.rules import host_name, wildcard_over
 from meshswarm.errors import Invalid
-from meshswarm.formats.plain_text import plain_line
-from meshswarm.formats.wording import listed
+from meshswarm.formats.wording import listed, plain_line
 
 MAX_BYTES = 64 << 10
 RSA_BITS, CURVES = 2048, ("secp256r1", "secp384r1", "secp521r1")

@@ -8,6 +8,7 @@ Events that are due at the same time run in the order in which they were schedul
 import asyncio
 import gc
 import sys
+import traceback
 from asyncio import events
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
@@ -15,8 +16,6 @@ from contextlib import contextmanager, suppress
 from contextvars import Context
 from heapq import heappop, heappush
 from typing import Any
-
-from meshswarm.forecast.violation import Violation, describe
 
 Work = Callable[[], object]
 type Coro[T] = Coroutine[Any, Any, T]
@@ -459,3 +458,25 @@ async def _watched(coroutine: Coro[None]) -> None:
 def _ms(delay_s: float) -> int:
     """Return milliseconds, rounded up. A rounding error of the float does not count."""
     return max(0, -int(-(1_000 * delay_s - 1e-6) // 1))
+
+
+# --- violation ------------------------------------------------------------------------------------
+# The error that ends a simulated run because a rule was broken.
+
+
+class Violation(SystemExit):
+    """A rule was broken.
+
+    Derives from `SystemExit`, because production code catches `Exception`, and asyncio keeps
+    exceptions until the task is awaited. Neither happens to `SystemExit`, so the run ends at once.
+    """
+
+
+def describe(broken: BaseException) -> str:
+    """Return the text of an error. For an unexpected error of a node, add where it was raised."""
+    while isinstance(broken, BaseExceptionGroup):
+        broken = broken.exceptions[0]
+    if isinstance(broken, Violation) or broken.__traceback__ is None:
+        return str(broken)
+    where = traceback.extract_tb(broken.__traceback__)[-1]
+    return f"{broken} ({where.name} in {where.filename.rpartition('/')[2]}:{where.lineno})"

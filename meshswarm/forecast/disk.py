@@ -23,7 +23,7 @@ from attrs import Factory, define, frozen
 from meshswarm.cluster.journal.files import JournalWrite
 from meshswarm.cluster.snapshots.files import Stored, adopt_part
 from meshswarm.forecast.clock import EventLoop, Work
-from meshswarm.formats.encryption.data_keys import DataKey
+from meshswarm.formats.encryption.key_file import DataKey
 from meshswarm.ids import Index, Term
 from meshswarm.raft.types import Entry, HardState, SnapshotMeta
 

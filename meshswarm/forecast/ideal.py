@@ -17,13 +17,11 @@ from meshswarm.cluster.control_loop import ControlLoop
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.control.decide import Decision, decide
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
-from meshswarm.control.pass_cache import Kept
-from meshswarm.control.pass_state import MAX_COMMANDS
+from meshswarm.control.pass_state import MAX_COMMANDS, Kept
 from meshswarm.control.scheduling.rebalance import EVERY_MS, Rounds
 from meshswarm.errors import Unavailable
-from meshswarm.forecast.clock import Clock, EventLoop
+from meshswarm.forecast.clock import Clock, EventLoop, Violation
 from meshswarm.forecast.trace import Trace
-from meshswarm.forecast.violation import Violation
 from meshswarm.ids import Index, NodeId, Term
 from meshswarm.store.apply import Applied, advance, apply_command
 from meshswarm.store.commands import Batch, Command

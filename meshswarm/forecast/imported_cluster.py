@@ -21,8 +21,7 @@ from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.forecast.clock import Clock
 from meshswarm.forecast.disk import Disk
-from meshswarm.forecast.hosts import Host
-from meshswarm.forecast.shape import EPOCH_MS
+from meshswarm.forecast.hosts import EPOCH_MS, Host
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.node import Node
 from meshswarm.model.service import TaskSpec

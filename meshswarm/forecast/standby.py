@@ -16,12 +16,12 @@ from meshswarm.formats.wording import seconds, span
 from meshswarm.ids import NodeId
 from meshswarm.model.standby import CopyState, Standby, VolumeGroup, snapshot_name
 from meshswarm.model.task import TaskState
-from meshswarm.reports.explain.standby_losses import switched
+from meshswarm.reports.explain.standby import switched
+from meshswarm.reports.feature_events import group_changes
 from meshswarm.reports.problems.standby import under_way
-from meshswarm.reports.standby_events import group_changes
 from meshswarm.store.apply import Applied
+from meshswarm.store.assignments import GroupAssignment
 from meshswarm.store.commands import Command
-from meshswarm.store.group_assignments import GroupAssignment
 from meshswarm.store.lookups.standby import sorted_groups, volume_groups_of, why_cannot_start
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.topics.standby import (

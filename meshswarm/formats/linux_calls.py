@@ -6,6 +6,9 @@ is called. The fork server loads this module, so it imports little.
 
 import os
 import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 lazy import ctypes
 
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
@@ -44,3 +47,16 @@ def _call(function: str, *arguments: int | bytes | None) -> int:
     if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return result
+
+
+# --- memory files ---------------------------------------------------------------------------------
+# Pass a secret to another program as a file that never reaches a disk.
+
+
+@contextmanager
+def in_memory(content: bytes) -> Iterator[Path]:
+    """Yield a path at which this user's programs can read the content."""
+    with open(memfd_create("passed"), "wb", buffering=0) as file:
+        os.fchmod(file.fileno(), 0o600)
+        file.write(content)
+        yield Path(f"/proc/{os.getpid()}/fd/{file.fileno()}")

@@ -13,13 +13,11 @@ from collections.abc import Callable, Sequence
 from meshswarm.errors import Denied, KeyRefused, MeshswarmError, NotFound, Unavailable
 from meshswarm.formats.codec import Undecodable
 from meshswarm.formats.text_codes import NO_CONNECTION
-from meshswarm.mesh.drop_counts import DropCause
+from meshswarm.mesh.channel_calls import IncomingCalls, OutgoingCalls
 from meshswarm.mesh.frames import BadFrame, Message, Type, decode
-from meshswarm.mesh.incoming_calls import IncomingCalls
-from meshswarm.mesh.outgoing_calls import OutgoingCalls
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.send_queue import Send, SendQueue
-from meshswarm.mesh.shared_state import PeerStanding, SharedState
+from meshswarm.mesh.shared_state import DropCause, PeerStanding, SharedState
 
 logger = logging.getLogger(__name__)
 

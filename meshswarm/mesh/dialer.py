@@ -13,12 +13,11 @@ import zmq
 
 from meshswarm.errors import Invalid, MeshswarmError, Unavailable
 from meshswarm.mesh.channel import LAST_WORDS_S, Channel
-from meshswarm.mesh.drop_counts import DropCause
 from meshswarm.mesh.frames import RoutingId, Type
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.name_resolution import NameResolver
 from meshswarm.mesh.peers import Lane
-from meshswarm.mesh.shared_state import PeerStanding, SharedState
+from meshswarm.mesh.shared_state import DropCause, PeerStanding, SharedState
 from meshswarm.mesh.socket_reader import Sent, SocketReader
 from meshswarm.mesh.sockets import (
     HANDSHAKE_FAILURES,

@@ -14,23 +14,19 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Denied, Locked, Unavailable
 from meshswarm.ids import NodeId
-from meshswarm.mesh.authenticator import Authenticator
 from meshswarm.mesh.channel import Channel
-from meshswarm.mesh.child_link import linked
 from meshswarm.mesh.dialer import Dialer
-from meshswarm.mesh.drop_counts import DropCause
-from meshswarm.mesh.identity_takeover import ask, has_answered
 from meshswarm.mesh.joiners import Joiners
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.limits import DEFAULT_LIMITS, MeshLimits
-from meshswarm.mesh.links import Link
-from meshswarm.mesh.listener import Listener
+from meshswarm.mesh.links import Link, linked
+from meshswarm.mesh.listener import Listener, ask, has_answered
 from meshswarm.mesh.name_resolution import LookupResult, NameResolver, look_up
 from meshswarm.mesh.peers import NODES, Lane, Peer, PeerRole
 from meshswarm.mesh.requests import CallHandler, NotifyHandler, StreamHandler
-from meshswarm.mesh.shared_state import PeerStanding, SharedState
+from meshswarm.mesh.shared_state import DropCause, PeerStanding, SharedState
 from meshswarm.mesh.socket_reader import Sent
-from meshswarm.mesh.sockets import Context
+from meshswarm.mesh.sockets import Authenticator, Context
 from meshswarm.model.access import Need
 
 ASK_S = 0.05

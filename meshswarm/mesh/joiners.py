@@ -14,9 +14,8 @@ from attrs import define
 
 from meshswarm.errors import Denied
 from meshswarm.ids import NodeId, node_id_of
-from meshswarm.mesh.drop_counts import DropCause
 from meshswarm.mesh.peers import Peer, PeerRole
-from meshswarm.mesh.shared_state import PeerStanding, SharedState
+from meshswarm.mesh.shared_state import DropCause, PeerStanding, SharedState
 
 
 @define(eq=False)

@@ -1,7 +1,7 @@
 """Call the agent of any node, from a client or from another agent.
 
 Workers only dial out, so the manager that has a node's session passes the messages on. A manager's
-own agent is reached without a further hop. `node.node_methods` says who may call what.
+own agent is reached without a further hop. `node.leader_features` says who may call what.
 """
 
 from collections.abc import AsyncIterator, Sequence

@@ -4,9 +4,8 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from meshswarm.mesh.drop_counts import DropCause
 from meshswarm.mesh.frames import Type, encode
-from meshswarm.mesh.shared_state import PeerStanding, SharedState
+from meshswarm.mesh.shared_state import DropCause, PeerStanding, SharedState
 from meshswarm.mesh.socket_reader import Sent
 
 Send = Callable[[Sequence[bytes]], Sent]

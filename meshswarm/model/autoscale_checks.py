@@ -3,9 +3,8 @@
 import re
 from collections.abc import Iterator
 
-from meshswarm.model.autoscale import Autoscale, Metric, Target
+from meshswarm.model.autoscale import MAX_QUESTION, Autoscale, Metric, Target
 from meshswarm.model.service import TaskSpec
-from meshswarm.model.task_load import MAX_QUESTION
 
 # All managers must agree on this, so it does not depend on their releases of `urllib`.
 _SERVER = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:.]+\])(:(\d{1,5}))?(/[\w.~%:/-]*)?", re.ASCII)

@@ -174,7 +174,7 @@ class Node:
     """Whether the host announced an orderly shutdown, and its node has not registered since. Until
     `restart_ms` is set too, the node still runs and waits for its tasks to move."""
     number: int = 0
-    """The number from which the node's addresses follow (`model.addresses`); 0 if it has none."""
+    """The number from which the node's addresses follow (`model.network`); 0 if it has none."""
     symptoms: Symptoms = Symptoms()
     """The last report of the node's present process."""
     conditions: tuple[NodeCondition, ...] = ()

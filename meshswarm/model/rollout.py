@@ -42,7 +42,7 @@ class UpdatePolicy:
     order: UpdateOrder = UpdateOrder.STOP_FIRST
     prefers_start_first: bool = False
     """Whether `order` is only the fallback: a slot starts first if that is safe and a node has
-    capacity for both tasks. A Compose file that names no order gets this (`model.update_order`)."""
+    capacity for both tasks. A Compose file that names no order gets this (`model.host_data`)."""
     failure_action: FailureAction = FailureAction.PAUSE
     monitor_s: float = field(default=5.0, validator=ge(0))
     """A new task has failed if it ends within this time after its start, or before it was ever

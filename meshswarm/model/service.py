@@ -7,9 +7,9 @@ from typing import Any
 from attrs import Factory, evolve, field, frozen
 from attrs.validators import and_, ge, gt, le, optional
 
+from meshswarm.formats import placeholders
 from meshswarm.ids import ServiceId, Version
 from meshswarm.model.autoscale import Autoscale
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.file import FileUse, Reload
 from meshswarm.model.network import EndpointMode, NetworkMode, NetworkUse, Port
 from meshswarm.model.placement import Placement
@@ -19,6 +19,34 @@ from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import LostNode, Mount
 from meshswarm.model.volume_backup import BackupSpec
+
+# --- dependency -----------------------------------------------------------------------------------
+# Define the dependencies of a service: other services that must reach a condition first.
+
+
+class Condition(Enum):
+    """The condition that a service must reach for those that depend on it (Compose
+    `depends_on`)."""
+
+    STARTED = "service_started"
+    HEALTHY = "service_healthy"
+    COMPLETED = "service_completed_successfully"
+
+
+@frozen(kw_only=True)
+class Dependency:
+    """A service that must reach a condition before this one starts."""
+
+    service: str
+    """The other service's full name."""
+    condition: Condition = Condition.STARTED
+    is_required: bool = True
+    """Whether to wait for the other service even if it is missing or fails."""
+    restarts: bool = False
+    """Whether an update or a restart of the other service restarts this one too."""
+
+
+# --- service --------------------------------------------------------------------------------------
 
 
 class RuntimeKind(Enum):
@@ -323,3 +351,27 @@ class Revision:
     """The service's last dependencies. They decide which services stop first after the service is
     removed."""
     created_at_ms: int
+
+
+# --- service labels -------------------------------------------------------------------------------
+# Fill in a service's labels where its tasks refer to them: `{{.Service.Labels}}`.
+
+
+def with_labels(spec: ServiceSpec) -> ServiceSpec:
+    """Return the service with its labels filled in where its tasks refer to them."""
+    labels, task = spec.labels, spec.task
+    environment = {
+        name: placeholders.with_labels(text, labels) for name, text in task.environment.items()
+    }
+    mounts = tuple(_mount(mount, labels) for mount in task.mounts)
+    options = dict(task.options)
+    if "hostname" in options:
+        options["hostname"] = placeholders.with_labels(options["hostname"], labels)
+    named = evolve(task, environment=environment, mounts=mounts, options=options)
+    return evolve(spec, task=named)
+
+
+def _mount(mount: Mount, labels: Mapping[str, str]) -> Mount:
+    if mount.source is None:
+        return mount
+    return evolve(mount, source=placeholders.with_labels(mount.source, labels))

@@ -5,8 +5,15 @@ from typing import Any
 
 from attrs import evolve
 
-from meshswarm.model import addresses
-from meshswarm.model.network import MTU, Network, NetworkUse, is_ndots
+from meshswarm.model.network import (
+    MTU,
+    Network,
+    NetworkUse,
+    engine_range,
+    gateway_of,
+    is_ndots,
+    mac_of,
+)
 from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.network.devices import bridge_of
 from meshswarm.network.endpoints import Standing
@@ -65,11 +72,11 @@ def _spanning(
 ) -> NetworkUse:
     own: dict[str, Any] = {SPANS: True, "ipv4_address": address}
     if "mac_address" not in spec.options or use.name != spec.networks[0].name:
-        own["mac_address"] = addresses.mac_of(address)
+        own["mac_address"] = mac_of(address)
     ranges = {
         "subnet": network.subnet,
-        "gateway": addresses.gateway_of(network.subnet, number),
-        "ip_range": addresses.engine_range(network.subnet, number),
+        "gateway": gateway_of(network.subnet, number),
+        "ip_range": engine_range(network.subnet, number),
     }
     options = {"com.docker.network.bridge.name": bridge_of(network), MTU: str(network.mtu)}
     return evolve(
@@ -85,7 +92,7 @@ def _resolvers(outlook: Outlook, network: Network) -> list[str]:
     """Return the node's own resolver, then those of other nodes in the network."""
     hosts = {t.node_id for t in outlook.members[network.name] if t.standing is not Standing.LOST}
     nodes = [outlook.me, *(peer for peer in outlook.peers.values() if peer.id in hosts)]
-    return [addresses.gateway_of(network.subnet, node.number) for node in nodes[:RESOLVERS]]
+    return [gateway_of(network.subnet, node.number) for node in nodes[:RESOLVERS]]
 
 
 def _resolver_options(spec: TaskSpec) -> list[str]:

@@ -13,19 +13,19 @@ from ipaddress import IPv4Address, IPv4Network
 from attrs import frozen
 
 from meshswarm.ids import ServiceId
-from meshswarm.model.addresses import (
+from meshswarm.model.entry import CHALLENGE_PORT, ENTRY
+from meshswarm.model.network import (
     NODES,
+    TRIAL_NETWORK,
+    Protocol,
     gateway_of,
     mac_of,
     node_address,
     subnet_of,
     substitutes_of,
 )
-from meshswarm.model.entry import CHALLENGE_PORT, ENTRY
-from meshswarm.model.network import TRIAL_NETWORK, Protocol
-from meshswarm.network.devices import BRIDGE, MARK, VXLAN_PORT, WIRE, bridge_of, tunnel_of
+from meshswarm.network.devices import BRIDGE, MARK, VXLAN_PORT, WIRE, Sources, bridge_of, tunnel_of
 from meshswarm.network.endpoints import Standing, chosen
-from meshswarm.network.host_routes import Sources
 from meshswarm.network.ingress import Ingress, Target, private_networks
 from meshswarm.network.outlook import Outlook
 from meshswarm.network.served import DNS_PORT, ENGINES_RESOLVER, OUTPOST

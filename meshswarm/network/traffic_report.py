@@ -9,8 +9,7 @@ from attrs import evolve, frozen
 
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, ServiceId, TaskId
-from meshswarm.model.addresses import MAX_ADDRESSED_SERVICES
-from meshswarm.model.network import EndpointMode
+from meshswarm.model.network import MAX_ADDRESSED_SERVICES, EndpointMode
 from meshswarm.model.service import Service
 from meshswarm.model.task import Health, Reason, Task
 from meshswarm.network.endpoints import Standing, TaskEndpoint, carries_traffic, chosen, endpoint_of

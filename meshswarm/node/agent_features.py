@@ -15,13 +15,10 @@ from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.agent.volumes.standby import CheckStart
 from meshswarm.entry.traffic import ANSWERING
 from meshswarm.features.autoscale.agent import LoadServer
-from meshswarm.features.backup.agent.archiving import Archiver
-from meshswarm.features.backup.agent.copies import InPool, LocalCopies
-from meshswarm.features.backup.agent.databases import Databases
-from meshswarm.features.backup.agent.fetching import Fetcher
-from meshswarm.features.backup.agent.replaced import ReplacedData
+from meshswarm.features.backup.agent.archiving import Archiver, Databases
+from meshswarm.features.backup.agent.copies import InPool, LocalCopies, ReplacedData
+from meshswarm.features.backup.agent.fetching import Fetcher, serve_repository
 from meshswarm.features.backup.agent.saving import Saver
-from meshswarm.features.backup.agent.server import serve_repository
 from meshswarm.features.backup.restic import FOLDER
 from meshswarm.features.builds.agent.server import BuildServer
 from meshswarm.features.disks.agent.watch import DiskWatch
@@ -30,7 +27,7 @@ from meshswarm.features.entry.agent.feed import EntryFeed
 from meshswarm.features.host_paths.agent import look_at, serve_paths
 from meshswarm.features.kept_logs.agent import LogKeeper
 from meshswarm.features.standby.agent import deputy
-from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
+from meshswarm.features.standby.agent.deputy import OverlayDatagrams
 from meshswarm.features.standby.agent.keeper import GroupKeeper
 from meshswarm.features.volume_backups.agent.server import BackupServer
 from meshswarm.features.volume_transfers.agent.steps import Fetch
@@ -44,18 +41,16 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.model.standby import PoolFacts
 from meshswarm.node import systemd
 lazy from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
-lazy from meshswarm.features.compose_projects.agent import Projects
-lazy from meshswarm.features.compose_projects.engine import ProjectEngine
+lazy from meshswarm.features.compose_projects.agent import ProjectEngine, Projects
 lazy from meshswarm.features.images.agent.cluster_calls import ClusterCalls
 lazy from meshswarm.features.images.agent.prefetching import Prefetcher
 lazy from meshswarm.features.images.agent.service import ImageService
-lazy from meshswarm.features.standby.agent.btrfs.pool_copies import PoolCopies
+lazy from meshswarm.features.standby.agent.btrfs.retained_calls import PoolCopies
 lazy from meshswarm.features.standby.agent.btrfs.wiring import add_pool
 lazy from meshswarm.features.standby.agent.postgres.archive import PostgresDatabases
 lazy from meshswarm.features.standby.agent.postgres.containers import Containers
 lazy from meshswarm.features.standby.agent.postgres.folders import Folders
-lazy from meshswarm.features.standby.agent.postgres.servers import PostgresServers
-lazy from meshswarm.features.standby.agent.postgres.wiring import add_servers
+lazy from meshswarm.features.standby.agent.postgres.servers import PostgresServers, add_servers
 
 
 class _Standby(NamedTuple):

@@ -15,7 +15,7 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.limits import MeshLimits
 from meshswarm.mesh.peers import Lane, Peer
-from meshswarm.model.joining import JOIN, JoinAnswer, JoinRequest
+from meshswarm.model.roster import JOIN, JoinAnswer, JoinRequest
 from meshswarm.pacing import wall_clock
 
 log = logging.getLogger("meshswarm.joining")

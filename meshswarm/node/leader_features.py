@@ -3,34 +3,47 @@
 from functools import partial
 
 from meshswarm.agent.agent import Agent, Work
+from meshswarm.cluster.agents import node_method
+from meshswarm.cluster.agents.node_method import NodeMethod
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.cluster.members.leader_choice import leave_if_unhealthy
-from meshswarm.cluster.members.witness import LinkWatch
+from meshswarm.cluster.members.witness import LinkWatch, leave_if_unhealthy
 from meshswarm.features.alerts.leader.notifier import Notifier
+from meshswarm.features.autoscale import agent
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
 from meshswarm.features.autoscale.leader.sources import sources_of
+from meshswarm.features.backup import access as backup
 from meshswarm.features.backup.leader.keeper import BackupKeeper
 from meshswarm.features.backup.leader.session import Session
 from meshswarm.features.backup.leader.source import BackupSource
 from meshswarm.features.backup.restic import FOLDER
+from meshswarm.features.builds import access as builds
+from meshswarm.features.compose_projects import messages
+from meshswarm.features.disks import access as disks
+from meshswarm.features.entry import access as entry
 from meshswarm.features.entry.leader.address import AddressMover
 from meshswarm.features.entry.leader.dns import DnsKeeper
 from meshswarm.features.entry.leader.keeper import CertificateKeeper
-from meshswarm.features.git.leader.children import Children
-from meshswarm.features.git.leader.keeper import GitKeeper
-from meshswarm.features.git.leader.keys import serve_git_keys
+from meshswarm.features.git.leader.children import Children, serve_git_keys
+from meshswarm.features.git.leader.poller import GitKeeper
+from meshswarm.features.host_paths import agent as host_paths
 from meshswarm.features.image_updates.leader import keep_images_current
+from meshswarm.features.images import access
 from meshswarm.features.images.leader import serve_image_directory
 from meshswarm.features.images.reminders import ImageReminders
+from meshswarm.features.kept_logs import agent as kept_logs
 from meshswarm.features.last_words.leader import LastWordsKeeper
 from meshswarm.features.pools.leader.keeper import PoolKeeper
+from meshswarm.features.standby import access as standby
 from meshswarm.features.vitals.leader import Vitals
+from meshswarm.features.volume_backups import access as volume_backups
 from meshswarm.features.volume_backups.leader import BackupRunner
+from meshswarm.features.volume_transfers import access as volume_transfers
 from meshswarm.features.volume_transfers.leader import TransferReminders
 from meshswarm.mesh.endpoint import Endpoint
-from meshswarm.model.addresses import is_loopback
-from meshswarm.model.git_messages import HookPort
-from meshswarm.node.node_methods import METHODS
+from meshswarm.model.access import AccessRole, Need
+from meshswarm.model.git import HookPort
+from meshswarm.model.network import is_loopback
+from meshswarm.network import trial
 from meshswarm.settings import Settings
 
 
@@ -97,3 +110,24 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
     links = LinkWatch(manager.identity.node_id, manager.membership, endpoint)
     agent.symptoms.of_links = links.symptoms
     return {"vitals": parts["vitals"], "alerts": notifier.life_signs.run, "links": links.run}
+
+
+# --- node methods ---------------------------------------------------------------------------------
+# List the methods of agents that managers pass on, each with the callers that may use it.
+
+METHODS: dict[str, NodeMethod] = {
+    trial.METHOD: NodeMethod(need=Need(AccessRole.ADMIN, "trying the overlay")),
+    **node_method.METHODS,
+    **agent.METHODS,
+    **backup.METHODS,
+    **builds.METHODS,
+    **messages.METHODS,
+    **disks.METHODS,
+    **entry.METHODS,
+    **host_paths.METHODS,
+    **access.METHODS,
+    **kept_logs.METHODS,
+    **standby.METHODS,
+    **volume_backups.METHODS,
+    **volume_transfers.METHODS,
+}

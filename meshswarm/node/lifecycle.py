@@ -7,6 +7,7 @@ a part that fails ends the whole node with an error.
 """
 
 import asyncio
+import ctypes
 import gc
 import linecache
 import logging
@@ -18,29 +19,28 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from meshswarm.agent.agent import Agent, Work
-from meshswarm.api.backend import Backend
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.api.exchange import Backend
 from meshswarm.api.server import HttpServer
 from meshswarm.cluster.clients.needs import NEEDS
 from meshswarm.cluster.journal.check import LIVE
-from meshswarm.cluster.keys import unlocking_clients
-from meshswarm.cluster.keys.data_protection import wrapping_for
-from meshswarm.cluster.keys.locked_manager import LockedManager
+from meshswarm.cluster.keys import data_protection
+from meshswarm.cluster.keys.data_protection import LockedManager, wrapping_for
 from meshswarm.cluster.manager_node import ManagerNode, Restored
-from meshswarm.cluster.members.outdated_data import Outdated
-from meshswarm.cluster.members.rosters import MANAGERS
+from meshswarm.cluster.members.epochs import Outdated
+from meshswarm.cluster.members.membership import MANAGERS
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.formats import oom_killer
+from meshswarm.formats.durable_file import stderr_handler
 from meshswarm.formats.encryption.key_file import wrapping_key
-from meshswarm.formats.log_file import stderr_handler
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.mesh.peers import EVERYONE, Peer
 from meshswarm.model import oom_scores
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
-from meshswarm.node import heap, systemd
+from meshswarm.node import systemd
 from meshswarm.node.agent_features import add_agent_features
-from meshswarm.node.collector import collect_frozen
 from meshswarm.node.datadir import DataDir
 from meshswarm.node.leader_features import leader_parts, serve_features
 from meshswarm.node.leave_request import LeaveRequests
@@ -53,12 +53,17 @@ from meshswarm.node.part_settings import (
     network_settings_of,
     own_keys,
 )
-from meshswarm.node.role import Again, RoleWatch
+from meshswarm.node.role import (
+    Again,
+    RoleWatch,
+    empty_if_shutdown,
+    hand_groups_over_if_stop,
+    serve_shutdowns,
+)
 from meshswarm.node.root_access import keep_root_access
-from meshswarm.node.roster_file import RosterFile
-from meshswarm.node.shutdown import empty_if_shutdown, hand_groups_over_if_stop, serve_shutdowns
 from meshswarm.node.start import (
     NodeStart,
+    RosterFile,
     addresses_of,
     note_first_start,
     refuse_lost_data,
@@ -69,6 +74,53 @@ from meshswarm.node.start import (
 from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.node")
+
+# --- collector ------------------------------------------------------------------------------------
+# Run the garbage collector over frozen objects, which its automatic runs leave out.
+
+THAW_S, THAW_GROWTH = 86_400, 1.25
+"""The time between two looks at the node's memory, and the growth after which all is inspected."""
+
+
+async def collect_frozen() -> None:
+    """Free the garbage that managers freeze together with their rows at each snapshot."""
+    blocks = sys.getallocatedblocks()
+    while True:
+        await asyncio.sleep(THAW_S)
+        if sys.getallocatedblocks() > THAW_GROWTH * blocks:
+            gc.unfreeze()
+            gc.collect()
+            gc.freeze()
+            blocks = sys.getallocatedblocks()
+
+
+# --- heap -----------------------------------------------------------------------------------------
+# Give the memory that a node no longer uses back to the host.
+#
+# glibc keeps freed memory, in up to eight heaps for each core. A node's threads fill each of these
+# heaps with the buffers of images and snapshots. Other C libraries lack these calls, and need none.
+
+M_ARENA_MAX = -8
+"""The parameter of mallopt(3) for the number of heaps."""
+
+TRIM_S = 10.0
+
+
+def share_one_heap() -> None:
+    """Let all later threads use one heap. They seldom wait for it, since they take turns anyway."""
+    if set_option := getattr(ctypes.CDLL(None), "mallopt", None):
+        set_option(M_ARENA_MAX, 1)
+
+
+async def return_free_pages() -> None:
+    """Return the heap's free pages to the kernel, until cancelled."""
+    calls, trim = Calls("heap", 1), getattr(ctypes.CDLL(None), "malloc_trim", None)
+    while trim:
+        await asyncio.sleep(TRIM_S)
+        await calls.run(trim, ctypes.c_size_t(0))
+
+
+# --- lifecycle ------------------------------------------------------------------------------------
 
 LOG_FORMAT = "%(levelname)s %(name)s %(message)s"
 
@@ -106,7 +158,7 @@ SPARE_S = 5.0
 """The time that systemd leaves a removed node beyond `STOP_TASKS_S` and `HAND_OVER_S`. If systemd
 killed the node first, tasks would stay behind that nobody stops."""
 
-MEMORY_PARTS = {"thaw": collect_frozen, "heap": heap.return_free_pages}
+MEMORY_PARTS = {"thaw": collect_frozen, "heap": return_free_pages}
 
 
 def run(settings: Settings) -> int:
@@ -140,7 +192,7 @@ def _prepare_process() -> None:
     """Outlast a closed terminal and a lack of memory, allow many connections, and set `HOME`."""
     oom_killer.protect_self(oom_scores.NODE)
     systemd.supply_home()
-    heap.share_one_heap()
+    share_one_heap()
     linecache.clearcache()  # attrs leaves 2 MiB of generated source there, for debuggers
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # `process.launch_steps` resets this for tasks
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -264,7 +316,7 @@ def _stand_in(
 def _admins(data_dir: DataDir, start: NodeStart) -> Iterator[Peer]:
     """Yield the clients that can unlock this manager and are not in its settings file."""
     known = {peer.id for peer in start.peers} | {peer.name for peer in start.peers}
-    for peer in unlocking_clients.load(data_dir.path / LIVE):
+    for peer in data_protection.load(data_dir.path / LIVE):
         if known.isdisjoint((peer.id, peer.name)):
             yield peer
 

@@ -13,8 +13,9 @@ from pathlib import Path
 from attrs import Factory, frozen
 
 from meshswarm.cluster.journal.check import LIVE
-from meshswarm.cluster.members import first_tokens
-from meshswarm.errors import Conflict, MeshswarmError, NotFound
+from meshswarm.cluster.members import joining
+from meshswarm.errors import Conflict, Corrupt, MeshswarmError, NotFound
+from meshswarm.formats import codec
 from meshswarm.formats.durable_file import replace_file
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
@@ -103,7 +104,7 @@ def refuse_lost_data(settings: Settings, stored: StoredRoster | None) -> None:
     Before its first start, it has the first join tokens of its cluster, or a restored log.
     """
     directory, name = settings.node.data_dir, settings.node.name
-    has_data = (directory / LIVE).exists() or (directory / first_tokens.FILE).exists()
+    has_data = (directory / LIVE).exists() or (directory / joining.FILE).exists()
     if has_data or not (settings.node.expects_data or _has_started(settings)):
         return
     if stored is None or (
@@ -205,3 +206,37 @@ def peer_of(row: PeerRow, role: NodeRole) -> Peer:
         public_key=row.public_key,
         address=row.address or None,
     )
+
+
+# --- roster file ----------------------------------------------------------------------------------
+# Keep the newest roster in the data directory, for the next start.
+
+FILE = "roster"
+
+
+@frozen
+class RosterFile:
+    """The file `roster` in a node's data directory."""
+
+    directory: Path
+
+    def load(self) -> StoredRoster | None:
+        """Return the roster; None if this node has never had one.
+
+        :raises Corrupt: if the file cannot be read.
+        """
+        file = self.directory / FILE
+        try:
+            return codec.decode(file.read_bytes(), StoredRoster, lenient=True)
+        except FileNotFoundError:
+            return None
+        except codec.Undecodable as error:
+            raise Corrupt(
+                "the file that names the managers cannot be read",
+                where=str(file),
+                hint="remove the file: the node then starts with the managers in its settings file",
+            ) from error
+
+    def save(self, roster: StoredRoster) -> None:
+        """Replace the roster durably. Raises `OSError`."""
+        replace_file(self.directory / FILE, codec.encode(roster))

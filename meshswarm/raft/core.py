@@ -7,7 +7,7 @@ from attrs import evolve
 
 from meshswarm.errors import Invalid
 from meshswarm.ids import Index, NodeId, Term
-from meshswarm.raft import change_guards, confchange, dispatch, election, follower_role, leader_role
+from meshswarm.raft import confchange, dispatch, election, follower_role, leader_role
 from meshswarm.raft.config import RaftConfig, Rng
 from meshswarm.raft.errors import ConfChangeRefused, NotLeader, ProposalRefused
 from meshswarm.raft.log import ENTRY_OVERHEAD_BYTES, RaftLog
@@ -139,9 +139,9 @@ class RaftCore:
         if state.log.term(state.log.committed) != state.term:
             raise ConfChangeRefused(f"nothing is committed yet in term {state.term}")
         conf = confchange.changed(state.conf, change)
-        change_guards.refuse_newcomer(reign, change)
+        confchange.refuse_newcomer(reign, change)
         if not force:
-            change_guards.refuse_without_quorum(state, reign, conf)
+            confchange.refuse_without_quorum(state, reign, conf)
         return state.term, state.append([confchange.encode(change)], EntryKind.CONF_CHANGE)
 
     def read_index(self, context: object) -> None:

@@ -10,7 +10,7 @@ both.
 """
 
 from meshswarm.ids import Index, NodeId
-from meshswarm.raft import lost_data, quorum, thrifty_sends
+from meshswarm.raft import election, quorum, thrifty_sends
 from meshswarm.raft.election import enrol_peers
 from meshswarm.raft.messages import (
     AppendEntries,
@@ -55,7 +55,7 @@ def _check_quorum(state: RaftState, reign: LeaderState) -> None:
     active = {peer: True for peer, progress in reign.peers.items() if progress.is_active}
     active[state.id] = True
     heard = {peer for peer, progress in reign.peers.items() if progress.recent_active}
-    are_all = lost_data.are_all(state, heard | {state.id}, reign.recovering)
+    are_all = election.are_all(state, heard | {state.id}, reign.recovering)
     for progress in reign.peers.values():
         progress.end_round(state.config.snapshot_elections, state.log.committed)
     won = quorum.vote_result(state.conf.voters, active) is quorum.VoteResult.WON
@@ -300,7 +300,7 @@ def _may_vouch(state: RaftState, reign: LeaderState, forgetful: Progress) -> boo
     }
     if index <= log.durable:
         holding.add(state.id)
-    return lost_data.are_all(state, holding, reign.recovering)
+    return election.are_all(state, holding, reign.recovering)
 
 
 def on_heartbeat_reply(state: RaftState, reply: HeartbeatReply) -> None:

@@ -11,10 +11,9 @@ from attrs import define, field
 from meshswarm.ids import Index, NodeId, Term
 from meshswarm.raft.config import RaftConfig, Rng
 from meshswarm.raft.log import RaftLog
-from meshswarm.raft.outbox import Outbox
 from meshswarm.raft.progress import Progress
 from meshswarm.raft.reads import Reads
-from meshswarm.raft.ready import ReadState
+from meshswarm.raft.ready import Outbox, ReadState
 from meshswarm.raft.types import ConfState, Entry, EntryKind, HardState, Role
 
 

@@ -11,7 +11,7 @@ from attrs import evolve, frozen
 
 from meshswarm.control.nodes.events import FORGOT, LEADER
 from meshswarm.control.nodes.lost_tasks import why_lost
-from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.wording import plain_line
 from meshswarm.model.autoscale import StepReason
 from meshswarm.model.disk_use import DISK_LOW, DISK_OK
 from meshswarm.model.job import Run
@@ -30,8 +30,13 @@ from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
-from meshswarm.reports.feature_events import backup_events, git_events, pool_events, transfer_events
-from meshswarm.reports.standby_events import group_changes
+from meshswarm.reports.feature_events import (
+    backup_events,
+    git_events,
+    group_changes,
+    pool_events,
+    transfer_events,
+)
 from meshswarm.reports.wording import instant, node_name, state_in_words
 from meshswarm.store.handlers.autoscale import scaling_of
 from meshswarm.store.view import View

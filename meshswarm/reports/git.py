@@ -4,9 +4,8 @@ from collections.abc import Iterator
 
 from attrs import evolve, frozen
 
-from meshswarm.formats.plain_text import plain_line, plain_text
 from meshswarm.formats.text_codes import HARMS_DATABASE, ON_NO_NODE, TO_GRANT
-from meshswarm.formats.wording import age, listed
+from meshswarm.formats.wording import age, listed, plain_line, plain_text
 from meshswarm.model.git import Commit, Drift, GitSource, GitStack, SyncOutcome, summary_of
 from meshswarm.model.task import TaskState
 from meshswarm.store.lookups.git import is_followed, is_mended

@@ -1,17 +1,20 @@
-"""Say which nodes are in the overlay and which networks span hosts, or why not. Pure.
+"""Say which nodes are in the overlay, which networks span hosts, and which ports lead nowhere."""
 
-The view needs the tables of nodes and networks; for `why_local` also that of services.
-"""
-
+from collections.abc import Iterable
 from enum import Enum
 
+from meshswarm.control.scheduling.loads import needed_ports
 from meshswarm.formats.wording import listed
-from meshswarm.model.addresses import MAX_WIRED_NODES, network_numbers
-from meshswarm.model.network import NetworkUse
+from meshswarm.model.network import MAX_WIRED_NODES, NetworkUse, network_numbers
 from meshswarm.model.node import Node, NodeState
-from meshswarm.model.service import Service
-from meshswarm.store.lookups.networks import Users, pool_of
+from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.store.lookups.ports import Users, open_ports, pool_of
 from meshswarm.store.view import View
+
+# --- overlay --------------------------------------------------------------------------------------
+# Say which nodes are in the overlay and which networks span hosts, or why not. Pure.
+#
+# The view needs the tables of nodes and networks; for `why_local` also that of services.
 
 MOST_NAMED = 10
 
@@ -148,3 +151,45 @@ def stop_command(users: Users) -> str:
     removed = " ".join(spec.name for spec in specs if spec.mode.is_global)
     steps = (("scale", scaled), ("rm", removed))
     return " && ".join(f"meshswarm service {verb} {names}" for verb, names in steps if names)
+
+
+# --- ports ----------------------------------------------------------------------------------------
+# Find the published ports that do not lead to their service on every node.
+
+MOST_PORTS = 5
+"""The number of ports that a sentence names."""
+
+
+def port_troubles(
+    view: View, specs: Iterable[ServiceSpec]
+) -> dict[frozenset[str], tuple[str, str]]:
+    """Return a sentence and its cure, by the names of the services that it concerns.
+
+    A service's ports may be closed. Or another service needs one of them, while one of the two
+    wants that port on every node. Two jobs take turns.
+    """
+    found: dict[frozenset[str], tuple[str, str]] = {}
+    present = (service.spec for service in view.sorted_services() if service.spec.task.ports)
+    others = [(spec, needed_ports(spec.task)) for spec in present]
+    for spec in specs:
+        if spec.task.ports and not open_ports(spec.task):
+            said = f"{spec.name} publishes no port, since all its networks are `internal`"
+            found[frozenset([spec.name])] = said, "add another one"
+        needed = needed_ports(spec.task)
+        for other, taken in others if needed else ():
+            both = needed & taken
+            if not both or other.name == spec.name or (spec.mode.is_job and other.mode.is_job):
+                continue
+            ports = {
+                f"{port.published}/{port.protocol.value}"
+                for port in (*spec.task.ports, *other.task.ports)
+                if port.is_ingress and (port.published, port.protocol) in both
+            }
+            if ports:
+                names = frozenset((spec.name, other.name))
+                found[names] = (
+                    f"{listed(sorted(names))} both use {listed(sorted(ports), most=MOST_PORTS)}",
+                    "they never share a node, and each node answers for only one of them. Give one "
+                    "of them another port, or both `mode: host`, and deploy again",
+                )
+    return found

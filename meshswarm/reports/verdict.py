@@ -5,8 +5,7 @@ from enum import Enum
 
 from attrs import frozen
 
-from meshswarm.formats.plain_text import plain_line
-from meshswarm.formats.wording import listed, seconds
+from meshswarm.formats.wording import listed, plain_line, seconds
 from meshswarm.model.standby import LEASE_S
 
 MOST_NAMED, MOST_STACKS = 3, 10

@@ -4,11 +4,11 @@ import asyncio
 import math
 import os
 import shlex
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import datetime
 
-from attrs import evolve
+from attrs import evolve, frozen
 
 from meshswarm.actions.events import Recorder, Result, Tell, warn
 from meshswarm.actions.logs.choice import services_of
@@ -24,11 +24,10 @@ from meshswarm.actions.stacks.revisions import secrets_in_words
 from meshswarm.actions.stacks.rollback import plan_rollback, roll_back
 from meshswarm.actions.task_selector import label, running_task
 from meshswarm.actions.waiting.wait import WAIT_S, latest_of, views
+from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.client import Client
-from meshswarm.errors import Conflict, Invalid, MeshswarmError, WaitTimedOut
+from meshswarm.errors import Conflict, Invalid, MeshswarmError, WaitTimedOut, first_of
 from meshswarm.model.pipe import PipeKind, PipeRequest
-from meshswarm.sdk.execution import ExecResult, communicate
-from meshswarm.sdk.streams import CLOSED, Put, Streams
 from meshswarm.store.view import Table, View
 
 FilePath = str | os.PathLike[str]
@@ -257,3 +256,124 @@ def _check_secrets(secrets: tuple[str, ...], *, is_allowed: bool) -> None:
     if secrets and not is_allowed:
         hint = "nothing was changed; pass with_secrets=True unless the old content has leaked"
         raise Conflict(secrets_in_words(secrets), hint=hint)
+
+
+# --- execution ------------------------------------------------------------------------------------
+# Collect the output of a command that runs in a task.
+
+OUTPUT_BYTES_MAX = 64 << 20
+"""The most output of a command that is kept in memory."""
+
+
+@frozen(kw_only=True)
+class ExecResult:
+    """The end of a command in a task."""
+
+    exit_code: int
+    stdout: bytes
+    stderr: bytes
+
+    @property
+    def text(self) -> str:
+        """The standard output as UTF-8, with invalid bytes replaced."""
+        return self.stdout.decode(errors="replace")
+
+
+async def communicate(pipe: RemotePipe, stdin: bytes) -> ExecResult:
+    """Send the input, and read the output until the command ends."""
+    kept = {"stdout": bytearray(), "stderr": bytearray()}
+
+    async def send() -> None:
+        if stdin:
+            await pipe.write(stdin)
+            await pipe.end_input()
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            sending = group.create_task(send(), name="exec input")
+            while (output := await pipe.read()) is not None:
+                kept[output.stream] += output.data
+                if sum(map(len, kept.values())) > OUTPUT_BYTES_MAX:
+                    raise MeshswarmError(
+                        f"the command wrote more than {OUTPUT_BYTES_MAX >> 20} MiB, and was killed",
+                        hint="`meshswarm exec` passes on output of any size",
+                    )
+            sending.cancel()
+    except ExceptionGroup as errors:
+        raise first_of(errors) from errors
+    assert pipe.exit_code is not None, "a pipe ends with an exit code"
+    stdout, stderr = map(bytes, kept.values())
+    return ExecResult(exit_code=pipe.exit_code, stdout=stdout, stderr=stderr)
+
+
+# --- streams --------------------------------------------------------------------------------------
+# Turn work that delivers values into iterators that a program may leave at any time.
+#
+# The work runs in a task of the connection. A task group inside a generator would cancel the
+# program's own code when the work fails (PEP 789).
+
+type Put[T] = Callable[[T], Awaitable[None]]
+
+CLOSED = "the connection is closed; use the cluster inside the block of meshswarm.connect()"
+
+
+class Streams:
+    """The open iterators of one connection."""
+
+    def __init__(self, group: asyncio.TaskGroup) -> None:
+        self._group = group
+        self._tasks: set[asyncio.Task[Exception | None]] = set()
+        self.is_closed = False
+
+    async def of[T](
+        self, work: Callable[[Put[T]], Awaitable[None]], *, only_newest: bool = False
+    ) -> AsyncGenerator[T]:
+        """Yield the values that `work` puts, and raise its error.
+
+        The work waits until each value is taken. With `only_newest` it replaces that value instead.
+        """
+        queue: asyncio.Queue[tuple[T] | None] = asyncio.Queue()
+
+        async def put(value: T) -> None:
+            if only_newest and not queue.empty():
+                queue.get_nowait()
+            queue.put_nowait((value,))
+            if not only_newest and not task.cancelling():
+                await queue.join()
+
+        async def run() -> Exception | None:
+            try:
+                await work(put)
+            except Exception as error:  # noqa: BLE001 - raised below, for the reader
+                return error
+            return None
+
+        task = self._group.create_task(run(), name="stream of a program")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(lambda _: queue.put_nowait(None))
+        try:
+            while (taken := await queue.get()) is not None:
+                queue.task_done()
+                yield taken[0]
+        finally:
+            task.cancel()
+        if failure := RuntimeError(CLOSED) if task.cancelled() else task.result():
+            raise failure
+
+    def close(self) -> None:
+        """Cancel the work of all iterators."""
+        self.is_closed = True
+        for task in self._tasks:
+            task.cancel()
+
+
+@asynccontextmanager
+async def open_streams() -> AsyncIterator[Streams]:
+    """Yield a home for iterators, and end them all with the block."""
+    async with asyncio.TaskGroup() as group:
+        streams = Streams(group)
+        try:
+            yield streams
+        finally:
+            streams.close()

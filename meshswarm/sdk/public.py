@@ -22,9 +22,7 @@ from meshswarm.actions.stacks.report import DeployReport
 from meshswarm.contexts.connection import connect_by
 from meshswarm.contexts.files import current, file_named
 from meshswarm.errors import MeshswarmError
-from meshswarm.sdk.cluster import AsyncCluster, FilePath
-from meshswarm.sdk.execution import ExecResult
-from meshswarm.sdk.streams import CLOSED, open_streams
+from meshswarm.sdk.cluster import CLOSED, AsyncCluster, ExecResult, FilePath, open_streams
 from meshswarm.store.view import Table, View
 
 __all__ = [

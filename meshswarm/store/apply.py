@@ -15,8 +15,7 @@ from meshswarm.formats.codec import Undecodable, stored_name
 from meshswarm.ids import Index, Term
 from meshswarm.store.command_registry import REGISTRY, Result
 from meshswarm.store.commands import Batch, Command, Group, Simple, decode_command
-from meshswarm.store.handlers.git.events import record_events
-from meshswarm.store.handlers.git.tracking import track_stacks
+from meshswarm.store.handlers.git.tracking import record_events, track_stacks
 from meshswarm.store.log_entry import LogEntry, Request
 from meshswarm.store.outcome import MAX_ANSWERS, MAX_CLIENTS, ClientSession, Outcome
 from meshswarm.store.transaction import Transaction

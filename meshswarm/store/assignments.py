@@ -1,21 +1,31 @@
 """Tell an agent its assignments: the tasks of its node, each with the spec that it runs."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 
-from attrs import evolve, frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm.entry.services import route_ports
 from meshswarm.formats import codec
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.host_data import fenced
+from meshswarm.model.registry import NeededImage, images_needed
 from meshswarm.model.service import ServiceSpec, TaskSpec
+from meshswarm.model.standby import GroupPeer, VolumeGroup
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
 from meshswarm.model.volume import LostNode
 from meshswarm.store.commands import RegisterNode
-from meshswarm.store.group_assignments import GroupAssignment, group_assignments_of
-from meshswarm.store.lookups.routes import route_ports_of
-from meshswarm.store.lookups.standby import has_moved, volume_group_of
+from meshswarm.store.lookups.backups import rehearsed_by
+from meshswarm.store.lookups.standby import (
+    has_moved,
+    is_candidate,
+    members_of,
+    peers_of,
+    sorted_groups,
+    spare_epochs,
+    volume_group_of,
+)
 from meshswarm.store.lookups.volumes import (
     kept_for,
     retains_unnamed,
@@ -24,6 +34,42 @@ from meshswarm.store.lookups.volumes import (
 )
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, is_earlier
 from meshswarm.store.view import Key, Table, View, task_order
+
+# --- group assignments ----------------------------------------------------------------------------
+# Tell an agent the volume groups with which its node has work.
+
+
+@frozen(kw_only=True)
+class GroupAssignment:
+    """A volume group that a node owns, is a failover candidate for, or may have old data of."""
+
+    row: VolumeGroup
+    images: tuple[NeededImage, ...] = ()
+    """The images that a standby needs for a takeover."""
+    peers: tuple[GroupPeer, ...] = ()
+    specs: Mapping[str, TaskSpec] = Factory(dict)
+    """The services, by name, of which the node must check whether it could start them."""
+    spare_epochs: tuple[int, ...] = ()
+    """The epochs whose old data the node may delete when it needs the space."""
+
+
+def group_assignments_of(view: View, node_id: NodeId) -> tuple[GroupAssignment, ...]:
+    """Return the node's volume groups, by id."""
+    found = []
+    for row in sorted_groups(view):
+        must_check = is_candidate(view, row, node_id)
+        spare = spare_epochs(row, node_id) if node_id in view.nodes else ()
+        if must_check or spare or row.concerns(node_id):
+            members = members_of(view, row) if row.standby(node_id) else ()
+            images = dict.fromkeys(image for spec in members for image in images_needed(spec.task))
+            services = filter(None, map(view.service_named, row.services)) if must_check else ()
+            specs = {service.spec.name: service.spec.task for service in services}
+            given = GroupAssignment(row=row, images=tuple(images), peers=peers_of(view, row))
+            found.append(evolve(given, specs=specs, spare_epochs=spare))
+    return tuple(found)
+
+
+# --- assignments ----------------------------------------------------------------------------------
 
 PART = 50
 """How many tasks one part of a change has. A part takes a millisecond to make and encode."""
@@ -305,3 +351,13 @@ def _sent_of(view: View, task: Task, before: _Sent | None) -> _Sent:
     is_starting = task.status.state < TaskState.RUNNING or task.status.health is Health.STARTING
     ports = route_ports_of(view, task) if is_starting or before is None else before[5]
     return task.desired, task.revision, spec.stop_after_s, kept, _group_id(view, task), ports
+
+
+# --- routes ---------------------------------------------------------------------------------------
+# Find the ports at which the entry reaches a task.
+
+
+def route_ports_of(view: View, task: Task) -> tuple[int, ...]:
+    """Return the ports that the entry uses now. Labels can change them without a new revision."""
+    service = view.services.get(task.service_id) if ENTRY in view.service_ids else None
+    return () if service is None else route_ports(rehearsed_by(view, service.spec) or service.spec)

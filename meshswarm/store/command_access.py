@@ -23,10 +23,9 @@ from meshswarm.store import commands
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.command_text import in_words
 from meshswarm.store.commands import Batch, Command, Group, Simple
-from meshswarm.store.guards.folders import stacks_in_manifest, stacks_in_mounts
+from meshswarm.store.guards.own_stacks import check_restore, stack_of_trial, used_by_restore
 from meshswarm.store.guards.powers import check_powers, needs_grants, powers_in
-from meshswarm.store.guards.restores import check_restore, stack_of_trial, used_by_restore
-from meshswarm.store.guards.specs import SpecGuard
+from meshswarm.store.guards.specs import SpecGuard, stacks_in_manifest, stacks_in_mounts
 from meshswarm.store.handlers.files import services_using
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.backups import spec_named
@@ -38,11 +37,10 @@ from meshswarm.store.lookups.stack_revisions import (
     task_after,
 )
 from meshswarm.store.lookups.volume_transfers import tasks_using
+from meshswarm.store.topics import credentials
 from meshswarm.store.topics import docker_objects as docker_commands
 from meshswarm.store.topics import images as image_commands
 from meshswarm.store.topics import jobs as job_commands
-from meshswarm.store.topics import registries as registry_commands
-from meshswarm.store.topics import volume_transfers as transfer_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
 from meshswarm.store.topics.git import PauseSource, SyncSource
@@ -328,7 +326,7 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             yield Touched("config", name)
         case commands.PutSecret(name=name) | commands.RemoveSecret(name=name):
             yield Touched("secret", name)
-        case registry_commands.PutRegistryLogin() | registry_commands.RemoveRegistryLogin():
+        case credentials.PutRegistryLogin() | credentials.RemoveRegistryLogin():
             yield Touched("a registry's", "login")
         case commands.UseNewest(kind=kind, name=name):
             yield Touched(kind.value, name)
@@ -341,7 +339,7 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             | job_commands.RemoveJob(job_id=job_id)
         ):
             yield from _job_by_id(job_id, view)
-        case transfer_commands.BeginTransfer() | transfer_commands.CancelTransfer():
+        case volume_commands.BeginTransfer() | volume_commands.CancelTransfer():
             yield from _of_transfer(command, view)
         case BeginRestores() | RenewOpening() | CloseRestore():
             yield from _of_restores(command, view)
@@ -399,10 +397,10 @@ def _of_volume_group(group_id: str, view: View) -> Iterator[Touched]:
 
 
 def _of_transfer(
-    command: transfer_commands.BeginTransfer | transfer_commands.CancelTransfer, view: View
+    command: volume_commands.BeginTransfer | volume_commands.CancelTransfer, view: View
 ) -> Iterator[Touched]:
     """Yield the volumes, and the services that would be stopped."""
-    if isinstance(command, transfer_commands.BeginTransfer):
+    if isinstance(command, volume_commands.BeginTransfer):
         yield from _of_volumes(command.source, command.names, view)
         for task in tasks_using(view, command.source, command.names):
             yield Touched("service", task.service_name, task.stack)

@@ -19,24 +19,19 @@ from meshswarm.store.handlers import (
     alerts,
     autoscale,
     backups,
-    clock,
+    cluster,
     configs,
     credentials,
     docker_objects,
-    docker_swarm,
     entry,
     files,
     images,
     jobs,
-    locks,
     members,
     networks,
     nodes,
-    owners,
     placements,
     pools,
-    registries,
-    restored,
     rollouts,
     runs,
     stack_revisions,
@@ -48,29 +43,30 @@ from meshswarm.store.handlers.git import sources
 from meshswarm.store.handlers.standby import streams, takeovers, volume_groups
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics import alerts as alert_commands
-from meshswarm.store.topics import autoscale as autoscale_commands
 from meshswarm.store.topics import backups as backup_commands
 from meshswarm.store.topics import credentials as credential_commands
 from meshswarm.store.topics import docker_objects as docker_commands
-from meshswarm.store.topics import docker_swarm as docker_swarm_commands
 from meshswarm.store.topics import entry as entry_commands
 from meshswarm.store.topics import git as git_commands
 from meshswarm.store.topics import images as image_commands
 from meshswarm.store.topics import jobs as job_commands
-from meshswarm.store.topics import last_words as word_commands
-from meshswarm.store.topics import locks as lock_commands
 from meshswarm.store.topics import members as member_commands
-from meshswarm.store.topics import networks as network_commands
 from meshswarm.store.topics import nodes as node_commands
-from meshswarm.store.topics import owners as primary_commands
 from meshswarm.store.topics import pools as pool_commands
-from meshswarm.store.topics import registries as registry_commands
 from meshswarm.store.topics import stack_revisions as revision_commands
 from meshswarm.store.topics import standby as standby_commands
-from meshswarm.store.topics import volume_transfers as transfer_commands
+from meshswarm.store.topics import vitals
 from meshswarm.store.topics import volumes as volume_commands
-from meshswarm.store.topics.clock import SetClockBack
-from meshswarm.store.topics.cluster_defaults import SetDefaults
+from meshswarm.store.topics.cluster import (
+    ForgetNetwork,
+    LockCluster,
+    NumberNode,
+    PutNetwork,
+    RecordOwners,
+    SetClockBack,
+    SetDefaults,
+    UnlockCluster,
+)
 from meshswarm.store.topics.vitals import JudgeRollout, Observe
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
@@ -166,10 +162,10 @@ REGISTRY: Mapping[type, Row] = {
     ),
     image_commands.NameImage: Row(images.name_image, "push image {name}", needs=DEPLOY),
     image_commands.RemoveImage: Row(images.remove_image, "remove image {name}", needs=DEPLOY),
-    transfer_commands.BeginTransfer: Row(
+    volume_commands.BeginTransfer: Row(
         transfers.begin, "begin transfer {id}: {kind} of {names}", needs=DEPLOY
     ),
-    transfer_commands.CancelTransfer: Row(transfers.cancel, "cancel transfer {id}", needs=DEPLOY),
+    volume_commands.CancelTransfer: Row(transfers.cancel, "cancel transfer {id}", needs=DEPLOY),
     standby_commands.MoveVolumeGroup: Row(
         takeovers.move, "move {group} to {node_id}", needs=DEPLOY
     ),
@@ -199,23 +195,23 @@ REGISTRY: Mapping[type, Row] = {
         members.put_join_token, "create join token {token_id} for a {role}"
     ),
     member_commands.RevokeJoinToken: Row(members.revoke_join_token, "revoke join token {token_id}"),
-    docker_swarm_commands.PutDockerSwarm: Row(docker_swarm.put_swarm, "set up Docker's swarm"),
-    docker_swarm_commands.LeaveDockerSwarm: Row(
-        docker_swarm.leave_swarm, "leave Docker's swarm: remove all services, secrets and configs"
+    docker_commands.PutDockerSwarm: Row(docker_objects.put_swarm, "set up Docker's swarm"),
+    docker_commands.LeaveDockerSwarm: Row(
+        docker_objects.leave_swarm, "leave Docker's swarm: remove all services, secrets and configs"
     ),
-    docker_swarm_commands.PostNode: Row(docker_swarm.post_node, "post node {node_id}"),
+    docker_commands.PostNode: Row(docker_objects.post_node, "post node {node_id}"),
     credential_commands.PutCredential: Row(credentials.put_credential, "give {member_id} a {kind}"),
     credential_commands.StartSession: Row(credentials.start_session, "log in with link {link_id}"),
     credential_commands.EndCredentials: Row(
         credentials.end_credentials, "end credentials of {member_id}"
     ),
-    lock_commands.LockCluster: Row(locks.lock_cluster, "lock the cluster with key {key_id}"),
-    lock_commands.UnlockCluster: Row(locks.unlock_cluster, "unlock the cluster"),
-    registry_commands.PutRegistryLogin: Row(
-        registries.put_login, lambda c, _: f"store the login for {c.login.host}", needs=DEPLOY
+    LockCluster: Row(cluster.lock_cluster, "lock the cluster with key {key_id}"),
+    UnlockCluster: Row(cluster.unlock_cluster, "unlock the cluster"),
+    credential_commands.PutRegistryLogin: Row(
+        credentials.put_login, lambda c, _: f"store the login for {c.login.host}", needs=DEPLOY
     ),
-    registry_commands.RemoveRegistryLogin: Row(
-        registries.remove_login, "remove the login for {host}", needs=DEPLOY
+    credential_commands.RemoveRegistryLogin: Row(
+        credentials.remove_login, "remove the login for {host}", needs=DEPLOY
     ),
     entry_commands.ConfigureEntry: Row(entry.configure_entry, "configure the HTTP entry"),
     entry_commands.ConfigureDns: Row(entry.configure_dns, "configure the DNS provider"),
@@ -251,7 +247,7 @@ REGISTRY: Mapping[type, Row] = {
     pool_commands.PutPoolToken: Row(
         pools.put_pool_token, lambda c, _: f"create a join token for {c.node} of pool {c.name}"
     ),
-    autoscale_commands.StepReplicas: Row(
+    pool_commands.StepReplicas: Row(
         autoscale.step_replicas,
         lambda c, view: (
             f"autoscale {say.Phrases(c, view)['service_id']} from {c.step.before} "
@@ -280,7 +276,7 @@ REGISTRY: Mapping[type, Row] = {
         members.join_cluster, lambda c, _: f"{c.member.name} joins with token {c.token_id}"
     ),
     member_commands.BeginAnew: Row(
-        restored.begin_anew, lambda c, _: f"begin anew on {c.manager.name}, from a backup"
+        cluster.begin_anew, lambda c, _: f"begin anew on {c.manager.name}, from a backup"
     ),
     member_commands.FinishRemoval: Row(members.finish_removal, "remove node {node_id}"),
     commands.PutSecretsKey: Row(
@@ -290,10 +286,10 @@ REGISTRY: Mapping[type, Row] = {
     # Agents
     commands.RegisterNode: Row(agents.register_node, say.register_node),
     commands.ReportTasks: Row(agents.report_tasks, say.report_tasks),
-    transfer_commands.ClaimTransfer: Row(
+    volume_commands.ClaimTransfer: Row(
         transfers.claim, "{node_id} begins {phase} for transfer {id}"
     ),
-    transfer_commands.ReportTransfer: Row(
+    volume_commands.ReportTransfer: Row(
         transfers.report, "{node_id} reports on {phase} for transfer {id}"
     ),
     node_commands.AnnounceShutdown: Row(agents.announce_shutdown, "node {node_id} shuts down"),
@@ -378,9 +374,7 @@ REGISTRY: Mapping[type, Row] = {
     commands.ExplainTask: Row(placements.explain_task, "task {task_id} waits{message}"),
     commands.SetDesired: Row(placements.set_desired, say.set_desired, set_many_desired),
     commands.LoseTask: Row(placements.lose_task, "lose task {task_id}{message}"),
-    word_commands.KeepLastWords: Row(
-        nodes.keep_last_words, "keep the last lines of task {task_id}"
-    ),
+    vitals.KeepLastWords: Row(nodes.keep_last_words, "keep the last lines of task {task_id}"),
     commands.ForgetTask: Row(placements.forget_task, "forget task {task_id}", forget_tasks),
     Observe: Row(rollouts.observe, "note the requests or the image of a service"),
     JudgeRollout: Row(rollouts.judge_rollout, "judge the release of {service_id} by its answers"),
@@ -405,10 +399,10 @@ REGISTRY: Mapping[type, Row] = {
     volume_commands.HoldVolumes: Row(
         volumes.hold_volumes, "{service}.{slot} has volumes on {node_id}: {names}"
     ),
-    primary_commands.RecordOwners: Row(
-        owners.record_owners, lambda c, _: f"record {count(len(c.owners), 'owner')}"
+    RecordOwners: Row(
+        cluster.record_owners, lambda c, _: f"record {count(len(c.owners), 'owner')}"
     ),
-    transfer_commands.AdvanceTransfer: Row(transfers.advance, "transfer {id} ends {phase}"),
+    volume_commands.AdvanceTransfer: Row(transfers.advance, "transfer {id} ends {phase}"),
     standby_commands.ShapeVolumeGroup: Row(volume_groups.shape, "put {group} on {node_id}"),
     standby_commands.SetStandbys: Row(
         volume_groups.set_standbys,
@@ -423,12 +417,12 @@ REGISTRY: Mapping[type, Row] = {
     ),
     standby_commands.CloseFailback: Row(takeovers.close_failback, "{group} works on its new node"),
     standby_commands.SwitchPrimary: Row(takeovers.switch, "{node_id} takes {group} over"),
-    network_commands.NumberNode: Row(networks.number_node, "node {node_id} has number {number}"),
-    network_commands.PutNetwork: Row(
+    NumberNode: Row(networks.number_node, "node {node_id} has number {number}"),
+    PutNetwork: Row(
         networks.put_network,
         lambda c, _: f"network {c.network.name} has {count(len(c.network.services), 'service')}",
     ),
-    network_commands.ForgetNetwork: Row(networks.forget_network, "forget network {name}"),
+    ForgetNetwork: Row(networks.forget_network, "forget network {name}"),
     node_commands.SetConditions: Row(
         nodes.set_conditions,
         lambda c, view: (
@@ -438,10 +432,10 @@ REGISTRY: Mapping[type, Row] = {
     ),
     node_commands.RecordNodeEvent: Row(nodes.record_event, say.record_node_event),
     SetDefaults: Row(
-        owners.set_defaults,
+        cluster.set_defaults,
         lambda c, _: f"new stacks get {'a' if c.standby else 'no'} standby by default",
     ),
     SetClockBack: Row(
-        clock.set_clock_back, lambda c, _: f"set the time back by {span(c.from_ms - c.to_ms)}"
+        cluster.set_clock_back, lambda c, _: f"set the time back by {span(c.from_ms - c.to_ms)}"
     ),
 }

@@ -28,8 +28,7 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.topics.jobs import RemoveJob
 from meshswarm.store.topics.standby import KeepSnapshot, ShapeVolumeGroup, SwitchPrimary
-from meshswarm.store.topics.volume_transfers import BeginTransfer
-from meshswarm.store.topics.volumes import HoldVolumes
+from meshswarm.store.topics.volumes import BeginTransfer, HoldVolumes
 from meshswarm.store.versions import Behind
 from meshswarm.store.view import Table
 

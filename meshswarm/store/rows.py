@@ -3,18 +3,15 @@
 from meshswarm.model.alert import Alert, Notification, Receiver
 from meshswarm.model.autoscale import Scaling
 from meshswarm.model.backup import Backup, BackupPlan, Restore
-from meshswarm.model.cluster_defaults import ClusterDefaults
-from meshswarm.model.cluster_lock import ClusterLock
-from meshswarm.model.config import Config
+from meshswarm.model.cluster import ClusterDefaults, ClusterLock
 from meshswarm.model.credential import Credential
-from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
-from meshswarm.model.docker_swarm import DockerSwarm
+from meshswarm.model.docker_objects import DeclaredNetwork, DockerSwarm, PostedService
 from meshswarm.model.entry import Certificate, HttpEntry
-from meshswarm.model.file import KeptFile, Secret, SecretsKey
+from meshswarm.model.file import Config, KeptFile, Secret, SecretsKey
 from meshswarm.model.git import GitSource, GitStack
 from meshswarm.model.image import Image
 from meshswarm.model.job import Job, Run
-from meshswarm.model.last_words import LastWords
+from meshswarm.model.kept_logs import LastWords
 from meshswarm.model.member import JoinToken, Member
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node

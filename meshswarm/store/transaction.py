@@ -10,8 +10,7 @@ from attrs import evolve
 
 from meshswarm.formats.making import maker
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Term, Version
-from meshswarm.model.config import Config
-from meshswarm.model.file import KeptFile, Secret, SecretsKey
+from meshswarm.model.file import Config, KeptFile, Secret, SecretsKey
 from meshswarm.model.job import Job, Run
 from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout
@@ -20,7 +19,9 @@ from meshswarm.model.stack import Stack
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.task import Task
 from meshswarm.store.indexes import (
+    Pinning,
     counted,
+    repinned,
     with_addresses,
     with_all,
     with_dependent,
@@ -29,10 +30,9 @@ from meshswarm.store.indexes import (
     without_all,
     without_one,
 )
-from meshswarm.store.lookups.last_words import words_of
+from meshswarm.store.lookups.vitals import words_of
 from meshswarm.store.outcome import ClientSession
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.pins import Pinning, repinned
 from meshswarm.store.rows import PlainRow
 from meshswarm.store.view import Key, Table, View, revision_key
 

@@ -15,8 +15,7 @@ from attrs import evolve, frozen
 
 from meshswarm.errors import NotFound
 from meshswarm.ids import ClientId, Index, JobId, NodeId, ServiceId, TaskId, Term, Version
-from meshswarm.model.config import Config
-from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
+from meshswarm.model.file import Config, FileKind, FileUse, KeptFile, Secret, SecretsKey, pin_key
 from meshswarm.model.job import Job, Run
 from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout
@@ -31,15 +30,13 @@ from meshswarm.store.tables import Table as Table
 lazy from meshswarm.model.alert import Alert, Notification, Receiver
 lazy from meshswarm.model.autoscale import Scaling
 lazy from meshswarm.model.backup import Backup, BackupPlan, Restore
-lazy from meshswarm.model.cluster_defaults import ClusterDefaults
-lazy from meshswarm.model.cluster_lock import ClusterLock
+lazy from meshswarm.model.cluster import ClusterDefaults, ClusterLock
 lazy from meshswarm.model.credential import Credential
-lazy from meshswarm.model.docker_objects import DeclaredNetwork, PostedService
-lazy from meshswarm.model.docker_swarm import DockerSwarm
+lazy from meshswarm.model.docker_objects import DeclaredNetwork, DockerSwarm, PostedService
 lazy from meshswarm.model.entry import Certificate, HttpEntry
 lazy from meshswarm.model.git import GitSource, GitStack
 lazy from meshswarm.model.image import Image
-lazy from meshswarm.model.last_words import LastWords
+lazy from meshswarm.model.kept_logs import LastWords
 lazy from meshswarm.model.member import JoinToken, Member
 lazy from meshswarm.model.network import Network
 lazy from meshswarm.model.node_pool import NodePool

@@ -6,8 +6,7 @@ from typing import Any
 
 from meshswarm.formats import codec
 from meshswarm.ids import Index, Term, Version
-from meshswarm.model.config import Config
-from meshswarm.model.file import KeptFile, Secret, SecretsKey
+from meshswarm.model.file import Config, KeptFile, Secret, SecretsKey
 from meshswarm.model.job import Job, Run
 from meshswarm.model.node import Node
 from meshswarm.model.rollout import Rollout

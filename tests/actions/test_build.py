@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.actions.builds import buildx
+from meshswarm.actions.builds import builders
 from meshswarm.actions.builds.context import Ignored, dockerfile_of, pack
 from meshswarm.actions.builds.order import in_order, platform_for
 from meshswarm.actions.stacks.project import load_stack
@@ -18,7 +18,7 @@ from meshswarm.compose.load import Loaded
 from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.features.builds.agent.client_engine import context_variables
 from meshswarm.features.builds.agent.dockerfile import images_in, renamed
-from meshswarm.features.builds.agent.logins import logins_for
+from meshswarm.features.builds.agent.engine_build import logins_for
 from tests.support.build_projects import write
 
 
@@ -135,7 +135,7 @@ async def test_a_secret_reaches_buildx_but_not_its_arguments_or_the_cluster(tmp_
     stack = loaded(tmp_path, f"a: {{{body}}}", "secrets: {k: {environment: TOKEN}}")
     lines: list[str] = []
     with pytest.raises(MeshswarmError, match="code 3"):
-        await buildx.run(stack.builds[0], lines.append)
+        await builders.build_with_buildx(stack.builds[0], lines.append)
     options = "--file=- --tag=s-a --ssh=default --secret=id=t,env=BUILD_SECRET_0"
     command = f"buildx build --load --progress=plain {options} -- {tmp_path}"
     assert (lines, stack.files) == ([command, "hush", "FROM x"], ())

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.builds import builders, buildx, deploying
+from meshswarm.actions.builds import builders, deploying
 from meshswarm.cli.main import main
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.node import NodeState
@@ -33,7 +33,7 @@ def deploy(tmp_path, monkeypatch, capsys):
     engine = SimpleNamespace(platform="linux/arm64", close=lambda: None)
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/none")
     monkeypatch.setattr(deploying, "ClientEngine", lambda: engine)
-    monkeypatch.setattr(buildx, "_is_installed", lambda: True)
+    monkeypatch.setattr(builders, "_is_installed", lambda: True)
     for builder in (builders.OnClient, builders.OnNode):
         monkeypatch.setattr(builder, "build", build)
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshswarm.actions.builds import builders, deploying, sources
+from meshswarm.actions.builds import builders, context, deploying
 from meshswarm.actions.images import engine_check, push
 from meshswarm.actions.stacks import prefetch
 from meshswarm.actions.stacks.project import load_stack
@@ -226,7 +226,7 @@ def test_an_image_that_was_built_again_on_a_tasks_node_is_announced(cluster, cop
 
 def digest_in(folder):
     builds = load_stack(folder, "s").builds
-    return sources.sources_of(builds[-1], builds)
+    return context.sources_of(builds[-1], builds)
 
 
 @pytest.mark.parametrize(
@@ -249,10 +249,10 @@ def test_only_what_a_build_reads_counts_as_its_sources(tmp_path, files, differs)
 def test_the_sources_of_a_base_count_and_untouched_files_are_read_once(tmp_path, monkeypatch):
     web = "web: {build: {dockerfile_inline: FROM os}}"
     write(tmp_path, PROJECT | {"compose.yml": f"services: {{os: {{build: ., image: os}}, {web}}}"})
-    monkeypatch.setattr(sources, "SETTLED_S", -1)
+    monkeypatch.setattr(context, "SETTLED_S", -1)
     first = digest_in(tmp_path)
     with monkeypatch.context() as patch:
-        patch.delattr(sources, "_content")
+        patch.delattr(context, "_content")
         assert first == digest_in(tmp_path)
     write(tmp_path, {"version": "22"})
     assert first != digest_in(tmp_path)

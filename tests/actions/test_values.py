@@ -24,7 +24,7 @@ from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import load_stack
 from meshswarm.actions.stacks.report import DeployOutcome
 from meshswarm.errors import Conflict, WaitTimedOut
-from meshswarm.sdk.streams import open_streams
+from meshswarm.sdk.cluster import open_streams
 from meshswarm.store.commands import PutConfig
 from tests.actions.checks.test_volume_warnings import deployed_database
 from tests.support.fake_cluster import then

@@ -5,28 +5,25 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.agent import assignment_batches, plan
-from meshswarm.agent.assignment_batches import found_meanwhile, parts_of
-from meshswarm.agent.records_by_slot import Slots
+from meshswarm.agent import plan, records_by_slot
+from meshswarm.agent.records_by_slot import Slots, found_meanwhile, parts_of
 from meshswarm.agent.task_record import Held, HeldState, TaskRecord
 from meshswarm.ids import TaskId
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.task import DesiredState, TaskState
-from meshswarm.pacing.loop_turns import Turns
+from meshswarm.pacing.waiting import Turns
 from meshswarm.store.assignments import AssignmentChange
 from tests.agent.assignments import assignment, full, spec, upsert
 from tests.agent.test_supervisor import Rig
 from tests.agent.toy import remains
 
-MANY = tuple(
-    assignment(f"t{number}", slot=number) for number in range(1, 4 * assignment_batches.PART)
-)
+MANY = tuple(assignment(f"t{number}", slot=number) for number in range(1, 4 * records_by_slot.PART))
 
 
 def taken(change: AssignmentChange, records: dict[TaskId, TaskRecord]) -> dict[TaskId, TaskRecord]:
     """The records after all parts of a change."""
     for part in [*parts_of(change, records)]:
-        assert len(part.removed) + len(part.upserts) <= assignment_batches.PART
+        assert len(part.removed) + len(part.upserts) <= records_by_slot.PART
         records = plan.assigned(records, part, 1_000)
     return plan.assigned(records, found_meanwhile(change, records), 1_000)
 

@@ -6,7 +6,7 @@ from attrs import evolve
 
 from meshswarm.agent import plan, statuses
 from meshswarm.agent.lease import MAX_SENT, Lease
-from meshswarm.agent.saved.last_contact import ContactFile, boot_ms
+from meshswarm.agent.saved.state_file import ContactFile, boot_ms
 from meshswarm.agent.task_record import Failure, Remove, Report, Silence, Start, Step, Stop, Wait
 from meshswarm.ids import TaskId
 from meshswarm.model.task import DesiredState, Health, Reason, TaskState

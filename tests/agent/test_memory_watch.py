@@ -12,7 +12,7 @@ from attrs import evolve
 from meshswarm.agent.memory_watch import MemoryWatch
 from meshswarm.agent.task_record import Held, HeldState, TaskRecord
 from meshswarm.cli.cluster.summary import summary
-from meshswarm.cluster.outbound.runner import running
+from meshswarm.cluster.outbound.command import running
 from meshswarm.formats import oom_killer
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.oom_scores import NODE, REPORTED_S, TASK

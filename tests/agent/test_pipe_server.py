@@ -10,10 +10,17 @@ from pathlib import Path
 import pytest
 from attrs import frozen
 
-from meshswarm.agent.runtimes.fake import FakeRuntime
-from meshswarm.agent.runtimes.fake_pipe import FakePipe
-from meshswarm.agent.serving.pipe_server import INPUT, MAX_PIPES, METHOD, PipeServer
-from meshswarm.agent.serving.stats import host_busy_ns, host_memory, measured, serve_stats
+from meshswarm.agent.runtimes.fake import FakePipe, FakeRuntime
+from meshswarm.agent.serving.requests import (
+    INPUT,
+    MAX_PIPES,
+    PIPE_METHOD,
+    PipeServer,
+    host_busy_ns,
+    host_memory,
+    measured,
+    serve_stats,
+)
 from meshswarm.answers import TaskStats
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, Unavailable
 from meshswarm.formats import codec
@@ -44,7 +51,7 @@ class Desk:
     ) -> AsyncIterator[AsyncIterator[Chunk]]:
         """An open pipe, after its first chunk."""
         body = {"pipe": name, "task": task, "wish": codec.unstructure(request)}
-        async with self.link.stream(Lane.BULK, METHOD, body) as chunks:
+        async with self.link.stream(Lane.BULK, PIPE_METHOD, body) as chunks:
             assert Chunk() == await anext(chunks)
             yield chunks
 
@@ -84,7 +91,7 @@ async def test_output_and_exit_come_as_chunks_and_input_by_calls() -> None:
 async def test_input_that_finds_no_space_is_to_be_sent_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("meshswarm.agent.serving.pipe_server.WRITABLE_S", 0.0)
+    monkeypatch.setattr("meshswarm.agent.serving.requests.WRITABLE_S", 0.0)
     monkeypatch.setattr(FakePipe, "writable", lambda _: asyncio.Event().wait())
     async with desk() as at, at.pipe():
         assert Reply(False) == await at.put(b"hello")
@@ -132,7 +139,7 @@ async def test_what_is_no_pipe_is_refused(
 ) -> None:
     async with desk() as at:
         with pytest.raises(kind, match=words):
-            async with at.link.stream(Lane.BULK, METHOD, body) as chunks:
+            async with at.link.stream(Lane.BULK, PIPE_METHOD, body) as chunks:
                 await anext(chunks)
 
 

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from meshswarm.agent.volumes import folders
-from meshswarm.agent.volumes.single_files import are_idle
+from meshswarm.agent.volumes.host_folders import are_idle
 from meshswarm.features.volume_transfers.agent.steps import TransferStep
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 

@@ -13,8 +13,7 @@ from meshswarm.agent.saved.state_file import MemoryFile
 from meshswarm.agent.saved.state_keys import LockableKeys, StateKeys
 from meshswarm.agent.task_record import TaskRecord
 from meshswarm.errors import Denied
-from meshswarm.formats.encryption.data_keys import DataKey
-from meshswarm.formats.encryption.key_file import KeyFile, wrapping_key
+from meshswarm.formats.encryption.key_file import DataKey, KeyFile, wrapping_key
 from meshswarm.ids import ClusterId, TaskId
 from tests.agent.assignments import NODE, assignment, spec
 

@@ -11,10 +11,10 @@ from attrs import evolve
 
 from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.files.files_dir import FilesRoot
-from meshswarm.agent.last_line import quotable
 from meshswarm.agent.runtimes.fake import FakeRuntime
 from meshswarm.agent.runtimes.interface import LogLine
 from meshswarm.agent.saved.state_file import Memory, MemoryFile
+from meshswarm.agent.statuses import quotable
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.task_record import Exit, Held, HeldState, TaskRecord
 from meshswarm.errors import Unavailable
@@ -414,7 +414,7 @@ def test_what_is_written_is_the_memory_encoded_only_where_it_changed(tmp_path: P
 def test_many_records_are_encoded_with_pauses(tmp_path, monkeypatch, count, pauses) -> None:
     slept: list[float] = []
     clock = SimpleNamespace(perf_counter=lambda: 0.0, sleep=slept.append)
-    monkeypatch.setattr("meshswarm.pacing.thread_pace.time", clock)
+    monkeypatch.setattr("meshswarm.pacing.waiting.time", clock)
     task_ids = [TaskId(f"t{number}") for number in range(count)]
     records = {
         task_id: TaskRecord(task_id=task_id, assignment=assignment(task_id)) for task_id in task_ids

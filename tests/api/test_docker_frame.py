@@ -2,10 +2,8 @@
 
 import pytest
 
-from meshswarm.api.docker.bodies import COUNT, LABELS, MAX_ITEMS, Kept, conformed
-from meshswarm.api.docker.filters import parse_filters
-from meshswarm.api.docker.lookup import find
-from meshswarm.api.docker.replies import time_text
+from meshswarm.api.docker.bodies import COUNT, LABELS, MAX_ITEMS, Kept, conformed, time_text
+from meshswarm.api.docker.endpoint import find, parse_filters
 from meshswarm.errors import Invalid, NotFound
 from tests.support.http_api import on_socket, serving
 from tests.support.managers import managers

@@ -6,11 +6,10 @@ import pytest
 from attrs import evolve
 
 from meshswarm.api.docker.bodies import conformed
-from meshswarm.api.docker.service_rows import service_row
 from meshswarm.api.docker.specs import changes
-from meshswarm.api.docker.specs.names import file_id, network_id
-from meshswarm.api.docker.specs.shape import SECOND, SERVICE, with_defaults
+from meshswarm.api.docker.specs.shape import SECOND, SERVICE, file_id, network_id, with_defaults
 from meshswarm.api.docker.swarm_networks import declaration
+from meshswarm.api.docker.task_rows import service_row
 from meshswarm.api.exchange import Unsupported
 from meshswarm.errors import Invalid
 from meshswarm.formats import codec

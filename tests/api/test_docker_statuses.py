@@ -10,7 +10,7 @@ from itertools import count
 
 import pytest
 
-from meshswarm.api.docker.specs import templates
+from meshswarm.api.docker.specs import container_reading
 from meshswarm.formats import placeholders
 from meshswarm.model.service import Comparison, Constraint
 from tests.api.test_docker_objects import api
@@ -168,7 +168,7 @@ async def test_each_request_gets_the_status_of_docker_and_a_reason(tmp_path, mon
 )
 def test_a_template_gives_the_text_that_go_gives(template, expected):
     labels = {"a.b": "y", "tier": "front"}
-    text = placeholders.with_labels(templates.translated(template), labels)
+    text = placeholders.with_labels(container_reading.translated(template), labels)
     assert expected == placeholders.filled(text, {".Task.Slot": "3", ".Service.Name": "web"})
 
 
@@ -190,5 +190,5 @@ def test_a_template_gives_the_text_that_go_gives(template, expected):
     ids=lambda text: text[:30],
 )
 def test_other_templates_are_refused(template):
-    with pytest.raises(templates.BadTemplate):
-        templates.translated(template)
+    with pytest.raises(container_reading.BadTemplate):
+        container_reading.translated(template)

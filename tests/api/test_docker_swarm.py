@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 from attrs import evolve
 
-from meshswarm.api.backend import LOCAL_ADMIN
+from meshswarm.api.exchange import LOCAL_ADMIN
 from meshswarm.cluster.keys.data_protection import key_id_of
 from meshswarm.cluster.members.join_token import token_in
 from meshswarm.control.nodes.liveness import LivenessPolicy
@@ -14,7 +14,7 @@ from meshswarm.mesh import keys
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.store.commands import PutConfig, RegisterNode, RemoveService
-from meshswarm.store.topics.locks import LockCluster
+from meshswarm.store.topics.cluster import LockCluster
 from meshswarm.store.topics.members import ImportMembers, NewMember
 from tests.support.http_api import on_socket, serving
 from tests.support.managers import FAST, idle_service, managers, until

@@ -6,12 +6,11 @@ import pytest
 from attrs import evolve
 
 from meshswarm.api.docker import tasks
-from meshswarm.api.docker.filters import parse_filters
-from meshswarm.api.docker.service_rows import service_row, service_status
-from meshswarm.api.docker.specs.names import network_id
-from meshswarm.api.docker.swarm_json import INIT_AT_MS
-from meshswarm.api.docker.task_rows import TaskWriter
-from meshswarm.model.docker_swarm import DockerSwarm
+from meshswarm.api.docker.endpoint import parse_filters
+from meshswarm.api.docker.specs.shape import network_id
+from meshswarm.api.docker.swarm import INIT_AT_MS
+from meshswarm.api.docker.task_rows import TaskWriter, service_row, service_status
+from meshswarm.model.docker_objects import DockerSwarm
 from meshswarm.model.network import Network, NetworkUse, Port
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode

@@ -8,8 +8,7 @@ import httpx2
 import pytest
 from attrs import evolve
 
-from meshswarm.model.addresses import DEFAULT_POOL
-from meshswarm.model.network import Wire
+from meshswarm.model.network import DEFAULT_POOL, Wire
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskState, TaskStatus

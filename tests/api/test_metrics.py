@@ -9,10 +9,8 @@ from attrs import evolve
 from prometheus_client.parser import text_string_to_metric_families
 
 from meshswarm.api.metrics import routes
-from meshswarm.api.metrics.facts import Facts
-from meshswarm.api.metrics.metric import exposition
-from meshswarm.api.metrics.table import OF_CLUSTER, SECTIONS
-from meshswarm.api.metrics.targets import PREFIX, ROLES, Query, group_of
+from meshswarm.api.metrics.routes import PREFIX, ROLES, Query, group_of
+from meshswarm.api.metrics.table import OF_CLUSTER, SECTIONS, Facts, exposition
 from meshswarm.model.network import Network, NetworkUse, Port, Protocol
 from meshswarm.model.node import NodeDescription, NodeRole, NodeState
 from meshswarm.model.resources import Resources

@@ -12,9 +12,9 @@ import docker
 import httpx2
 import pytest
 
-from meshswarm.api import connections, tcp_port, tls
+from meshswarm.api import connections, tls
 from meshswarm.api import connections as parsing
-from meshswarm.cluster.clients.http_authority import Authority, new_key, private_pem, public_pem
+from meshswarm.cluster.clients.http_access import Authority, new_key, private_pem, public_pem
 from tests.support.http_api import free_address, on_socket, serving
 from tests.support.managers import OPS_PEER, Managers, idle_service, managers
 from tests.support.patience import PATIENCE_S
@@ -150,7 +150,7 @@ HEALTH = b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n"
 
 
 async def test_other_hosts_must_use_tls(tmp_path, monkeypatch):
-    monkeypatch.setattr(tcp_port, "is_loopback", lambda _: False)
+    monkeypatch.setattr(connections, "is_loopback", lambda _: False)
     address = free_address()
     async with managers(tmp_path, count=1) as cluster, serving(cluster.members[0], listen=address):
         answer = await answer_to(address, HEALTH)
@@ -182,15 +182,15 @@ async def test_slow_callers_are_cut_off(tmp_path, monkeypatch):
         await cluster.leads()
         assert (await answer_to(address, HEALTH[:-2])).startswith(b"HTTP/1.1 408 ")
         assert b"HTTP/1.1 408 " in await answer_to(address, HEALTH + HEALTH[:-2])
-        monkeypatch.setattr(tcp_port, "HANDSHAKE_S", 0.1)
+        monkeypatch.setattr(connections, "HANDSHAKE_S", 0.1)
         assert b"" == await answer_to(address, b"")
         with suppress(ConnectionResetError):  # on a busy machine, the server has not read it yet
-            assert b"" == await answer_to(address, tcp_port.TLS_HANDSHAKE)
+            assert b"" == await answer_to(address, connections.TLS_HANDSHAKE)
 
 
 @pytest.mark.parametrize(("limit", "code"), [("MAX_CONNECTIONS", 503), ("MAX_FROM_ONE_HOST", 429)])
 async def test_a_full_port_says_so_and_leaves_the_socket_free(tmp_path, monkeypatch, limit, code):
-    monkeypatch.setattr(tcp_port, limit, 1)
+    monkeypatch.setattr(connections, limit, 1)
     address = free_address()
     async with (
         managers(tmp_path, count=1) as cluster,

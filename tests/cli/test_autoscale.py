@@ -7,9 +7,8 @@ from attrs import evolve
 
 from meshswarm.cli.main import main
 from meshswarm.cli.simulate.commands import assumptions, load_changes
-from meshswarm.features.autoscale.decide.needs import History
+from meshswarm.features.autoscale.decide.needs import History, supply_of
 from meshswarm.features.autoscale.decide.rule import Status, decide
-from meshswarm.features.autoscale.decide.supply import supply_of
 from meshswarm.forecast.load_forecast import Load
 from meshswarm.model.autoscale import Autoscale, Measures, Metric, Reading, Target
 from meshswarm.model.placement import Placement
@@ -17,7 +16,7 @@ from meshswarm.model.task import TaskState
 from meshswarm.reports.event_history import changes, past
 from meshswarm.store.commands import PutService, PutStack
 from meshswarm.store.handlers.autoscale import scaling_of
-from meshswarm.store.topics.autoscale import StepReplicas
+from meshswarm.store.topics.pools import StepReplicas
 from tests.support.builders import service_spec
 from tests.support.fake_cluster import FakeClient, cluster_of, managers, stack, then, with_task
 

@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from meshswarm.cli.backup import backup_open
+from meshswarm.cli.backup import backup_commands
 from meshswarm.cli.main import main
 from meshswarm.errors import NotFound
 from tests.support.fake_cluster import FakeClient, cluster_of
@@ -28,14 +28,14 @@ COPY = "snapshot-k3f9xq"
 def test_options_count_until_the_program_begins(monkeypatch, line, at, no_start, program):
     request, chosen = Mock(), AsyncMock(return_value=(None, None))
     plan = Mock(side_effect=NotFound("no copy"))
-    monkeypatch.setattr(backup_open.execute, "command_request", request)
-    monkeypatch.setattr(backup_open, "chosen", chosen)
-    monkeypatch.setattr(backup_open, "plan_open", plan)
+    monkeypatch.setattr(backup_commands.execute, "command_request", request)
+    monkeypatch.setattr(backup_commands, "chosen", chosen)
+    monkeypatch.setattr(backup_commands, "plan_open", plan)
 
     assert 5 == main(["backup", "open", *line.split()], FakeClient(cluster_of("a")).connect)
 
     assert (at, no_start) == (chosen.call_args.args[1].at, plan.call_args.kwargs["is_idle"])
-    assert (tuple(program.split()) or backup_open.SHELL) == request.call_args.args[0]
+    assert (tuple(program.split()) or backup_commands.SHELL) == request.call_args.args[0]
 
 
 @pytest.mark.parametrize(

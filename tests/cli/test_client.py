@@ -16,7 +16,7 @@ from meshswarm.errors import Denied, KeyRefused, NotFound, SessionExpired, Unava
 from meshswarm.mesh import keys
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Peer, PeerRole
-from meshswarm.model.config import Config
+from meshswarm.model.file import Config
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import Mode, ServiceSpec, TaskSpec
 from meshswarm.model.stack import StackSpec

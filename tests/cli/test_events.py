@@ -10,7 +10,7 @@ from attrs import evolve
 
 from meshswarm.answers import LogLine
 from meshswarm.cli.main import main
-from meshswarm.cli.terminal.timestamps import instant_of
+from meshswarm.cli.terminal.arguments import instant_of
 from meshswarm.control.nodes.events import leads, node_events
 from meshswarm.ids import Index, NodeId, Term
 from meshswarm.model.member import Member, MemberRole
@@ -320,12 +320,12 @@ def test_on_a_terminal_events_fit_and_name_only_what_is_needed(
     client: FakeClient, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COLUMNS", "60")
-    monkeypatch.setattr("meshswarm.cli.events.commands.now_ms", lambda: SINCE_MS)
+    monkeypatch.setattr("meshswarm.cli.events.now_ms", lambda: SINCE_MS)
     arguments = ["--color", "always", "events", "-n", "2", "--filter", "kind=task"]
     assert main(arguments, client.connect) == 0
     lines = re.sub(r"\x1b\[[0-9;]*m", "", capsys.readouterr().out).splitlines()
     assert lines == ["22:13:20Z  shop_web.1  created on n2", "22:13:20Z  shop_web.1  running on n2"]
-    monkeypatch.setattr("meshswarm.cli.events.commands.now_ms", lambda: SINCE_MS + 86_400_000)
+    monkeypatch.setattr("meshswarm.cli.events.now_ms", lambda: SINCE_MS + 86_400_000)
     assert main(arguments, client.connect) == 0
     assert "11-14 22:13:20Z" in capsys.readouterr().out, "yesterday"
 

@@ -9,7 +9,7 @@ import yaml
 from meshswarm.agent.runtimes.docker.swarm_reading import SwarmObjects
 from meshswarm.cli.main import main
 from meshswarm.cli.swarm_import.commands import TODO, files_of
-from meshswarm.cli.swarm_import.service import duration
+from meshswarm.cli.swarm_import.compose_file import duration
 from meshswarm.compose.load import load
 from tests.api.test_docker_objects import api
 

@@ -18,13 +18,12 @@ from meshswarm.formats import codec
 from meshswarm.formats.text_codes import COPYING, ROTATED
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.requests import Reply
-from meshswarm.model.kept_logs import KeptLog
-from meshswarm.model.last_words import KeptLine
+from meshswarm.model.kept_logs import KeptLine, KeptLog
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode
 from meshswarm.model.task import Task, TaskState
 from meshswarm.store.commands import ForgetTask, SetNodeState
-from meshswarm.store.topics.last_words import KeepLastWords
+from meshswarm.store.topics.vitals import KeepLastWords
 from meshswarm.store.view import View
 from tests.support.builders import service, task
 from tests.support.fake_cluster import FakeClient, cluster_of, stack, then, with_stack, with_task

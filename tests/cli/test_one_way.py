@@ -12,10 +12,10 @@ from meshswarm.api.dashboard.lists.page import Reading
 from meshswarm.api.dashboard.lists.stacks import revision_sections
 from meshswarm.api.dashboard.models.services import revert_button
 from meshswarm.api.dashboard.verbs import VERBS
-from meshswarm.children.buttons import actions_for
+from meshswarm.children.dashboard import actions_for
 from meshswarm.cli.cluster.summary import summary
-from meshswarm.cli.help_groups import OTHER_NAMES
 from meshswarm.cli.lazy import OUTLINE
+from meshswarm.cli.suggestions import OTHER_NAMES
 from meshswarm.errors import Conflict
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.image import Blob, Manifest

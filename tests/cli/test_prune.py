@@ -7,9 +7,9 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cli.disks import pruning
-from meshswarm.cli.disks.prune_plan import unused
+from meshswarm.cli.disks.pruning import unused
 from meshswarm.cli.disks.volume_copies import ClusterVolumes
-from meshswarm.cli.volume_backups.restoring import left_on
+from meshswarm.cli.volume_backups.commands import left_on
 from meshswarm.cluster.agents.node_method import NodeCall
 from meshswarm.errors import Conflict, Denied, MeshswarmError, NotFound
 from meshswarm.features.volume_transfers.decide import holder_of
@@ -26,15 +26,14 @@ from meshswarm.model.task import TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_transfer import TransferKind
-from meshswarm.node.node_methods import METHODS
+from meshswarm.node.leader_features import METHODS
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import PutService, PutStack
 from meshswarm.store.lookups.disks import Needs
-from meshswarm.store.lookups.volume_backups import node_with
+from meshswarm.store.lookups.volume_transfers import node_with
 from meshswarm.store.lookups.volumes import RESTORED
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.topics.volume_transfers import BeginTransfer
-from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
+from meshswarm.store.topics.volumes import BeginTransfer, ForgetVolumes, HoldVolumes
 from meshswarm.store.view import Table, View
 from tests.control.scheduling.test_low_disks import two_nodes
 from tests.support.fake_cluster import then, with_task

@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.answers import Answer
-from meshswarm.cli.cluster.recovery_report import Outlook, document, lines, refuse_needless
+from meshswarm.cli.cluster.recover import Outlook, document, lines, refuse_needless
 from meshswarm.cluster.members.recovery import Survivor
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.ids import Index, NodeId, Term

@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshswarm.cluster.agreed_clock import AgreedClock, HostClocks
+from meshswarm.cluster.log_clock import AgreedClock, HostClocks
 from meshswarm.cluster.settings import ClusterSettings
 from tests.support.builders import NOW_MS
 

@@ -12,8 +12,7 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.config import PATH_LABEL, UNDATED_LABEL
-from meshswarm.model.file import FileKind
+from meshswarm.model.file import PATH_LABEL, UNDATED_LABEL, FileKind
 from meshswarm.store.commands import PutConfig, PutService
 from meshswarm.store.topics.members import PutClientKey, RemoveMember
 from meshswarm.store.view import Table

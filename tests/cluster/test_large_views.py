@@ -4,7 +4,7 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.calls.known_tables import KnownTables
+from meshswarm.calls.attempts import KnownTables
 from meshswarm.client import connected
 from meshswarm.cluster.clients import rpc_handlers
 from meshswarm.mesh import keys

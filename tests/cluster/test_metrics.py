@@ -7,7 +7,7 @@ import pytest
 
 from meshswarm.answers import ManagerMetrics, ManagerStatus
 from meshswarm.cluster.metrics import KEPT, Largest, Quantiles, Recent
-from meshswarm.mesh.drop_counts import DropCause
+from meshswarm.mesh.shared_state import DropCause
 from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
 from meshswarm.store.commands import PutService
 from tests.support.managers import Manager, managers, until

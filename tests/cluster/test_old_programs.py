@@ -10,8 +10,8 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Reply
-from meshswarm.model.joining import JoinRequest
 from meshswarm.model.node import NodeDescription, NodeRole
+from meshswarm.model.roster import JoinRequest
 from meshswarm.node import joining
 from meshswarm.node.start import refuse_old_managers
 from meshswarm.store.assignments import SessionHello

@@ -30,8 +30,8 @@ from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Reply
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.joining import JoinRequest
 from meshswarm.model.node import NodeRole
+from meshswarm.model.roster import JoinRequest
 from meshswarm.node import joining
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.commands import (

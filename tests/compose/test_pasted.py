@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshswarm.compose.pasted import load_pasted
+from meshswarm.compose.load import load_pasted
 from meshswarm.errors import Invalid
 
 WEB = "services:\n  web:\n    image: nginx\n"

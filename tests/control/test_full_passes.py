@@ -7,13 +7,11 @@ from attrs import evolve
 
 from meshswarm.control.decide import decide
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
-from meshswarm.control.pass_cache import Kept
-from meshswarm.control.pass_state import MAX_COMMANDS
-from meshswarm.model.dependency import Condition, Dependency
+from meshswarm.control.pass_state import MAX_COMMANDS, Kept
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.resources import Resources
 from meshswarm.model.rollout import UpdatePolicy
-from meshswarm.model.service import Mode, RuntimeKind
+from meshswarm.model.service import Condition, Dependency, Mode, RuntimeKind
 from meshswarm.model.task import Health, TaskState
 from meshswarm.store.commands import PutService
 from meshswarm.store.view import Table

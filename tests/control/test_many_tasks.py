@@ -10,7 +10,7 @@ from attrs import evolve
 
 from meshswarm.control.decide import decide
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
-from meshswarm.control.pass_cache import Kept
+from meshswarm.control.pass_state import Kept
 from meshswarm.ids import TaskId
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import (

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshswarm.ids import NodeId
-from meshswarm.model import addresses
+from meshswarm.model import network
 from meshswarm.model.network import NetworkUse, Wire
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Mode, ServiceSpec
@@ -95,7 +95,7 @@ def test_only_nodes_that_can_join_the_clusters_pool_have_numbers() -> None:
 
 def test_nodes_that_come_and_go_do_not_use_up_the_numbers() -> None:
     view = wired(PLAIN)
-    for name in (f"w{number}" for number in range(addresses.MAX_WIRED_NODES + 1)):
+    for name in (f"w{number}" for number in range(network.MAX_WIRED_NODES + 1)):
         view = running(rewired(view, name, PLAIN, role=NodeRole.WORKER))
         node = view.node_named(name)
         assert 2 == node.number
@@ -110,8 +110,8 @@ def test_a_full_pool_leaves_further_networks_within_their_hosts() -> None:
 
 
 def test_a_full_network_gives_no_further_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(addresses, "MAX_ADDRESSED_TASKS", 3)
-    monkeypatch.setattr(addresses, "MAX_ADDRESSED_SERVICES", 1)
+    monkeypatch.setattr(network, "MAX_ADDRESSED_TASKS", 3)
+    monkeypatch.setattr(network, "MAX_ADDRESSED_SERVICES", 1)
     view = put(wired(PLAIN), member("a", "x", replicas=4), member("b", "x"))
     assert (5, 3) == (len(view.tasks), len(view.addresses["x"]))
     assert [False, True] == sorted(map(bool, view.networks["x"].services.values()))

@@ -18,7 +18,7 @@ from meshswarm.store.topics.standby import (
     ShapeVolumeGroup,
     SwitchPrimary,
 )
-from meshswarm.store.topics.volume_transfers import AdvanceTransfer, BeginTransfer
+from meshswarm.store.topics.volumes import AdvanceTransfer, BeginTransfer
 from tests.control.volumes.test_homes import N1, database
 from tests.control.volumes.test_transfers import World
 from tests.support.builders import commit, node, service, task, view

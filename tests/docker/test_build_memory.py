@@ -13,7 +13,7 @@ from meshswarm.actions.stacks.project import load_stack
 from meshswarm.agent.memory_watch import MemoryWatch
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.builds.agent.engine_build import EngineBuild
-from meshswarm.features.builds.agent.memory import BuildMemory
+from meshswarm.features.builds.agent.server import BuildMemory
 from tests.support.build_projects import write
 from tests.support.docker_engine import IMAGE
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshswarm.agent.runtimes.docker.cleanup import Sweeper
+from meshswarm.agent.runtimes.docker.background import Sweeper
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.model.task import Reason
 

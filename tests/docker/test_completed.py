@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshswarm.agent.runtimes.docker.containers.own_exits import KEPT_EVENTS, was_stopped
+from meshswarm.agent.runtimes.docker.engine.streams import KEPT_EVENTS, was_stopped
 from meshswarm.agent.task_record import Exit
 from tests.agent.ground import ended
 from tests.docker.ground import DockerGround, started

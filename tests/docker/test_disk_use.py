@@ -6,7 +6,7 @@ import pytest
 
 from meshswarm.agent.disk_space import Disk, DiskSpace
 from meshswarm.agent.settings import AgentSettings
-from meshswarm.features.disks.agent.engine_storage import EngineStorage
+from meshswarm.features.disks.agent.inventory import EngineStorage
 from meshswarm.features.disks.agent.watch import DiskWatch
 from meshswarm.model.node import NodeDescription
 from tests.docker.ground import HOST, started

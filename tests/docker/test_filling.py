@@ -10,7 +10,7 @@ from attrs import evolve
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.engine.calls import GO_DIRECTORY, GO_LINK
 from meshswarm.agent.runtimes.docker.volumes.content import Seeds
-from meshswarm.agent.runtimes.docker.volumes.filling import Filling
+from meshswarm.agent.runtimes.docker.volumes.volume_engine import Filling
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.task import Reason

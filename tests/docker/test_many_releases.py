@@ -11,8 +11,8 @@ import pytest
 from meshswarm.agent.files.files_dir import home_of
 from meshswarm.agent.runtimes.docker.containers.spec import own_filter
 from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
-from meshswarm.features.images.agent.pulled import UNUSED_DAYS, PulledImages
-from meshswarm.model.image_messages import Duties
+from meshswarm.features.images.agent.service import UNUSED_DAYS, PulledImages
+from meshswarm.model.image import Duties
 from meshswarm.settings import load_settings
 from tests.support.dev import dev_cluster
 from tests.support.docker_engine import IMAGE

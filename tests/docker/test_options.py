@@ -6,7 +6,7 @@ import pytest
 
 from meshswarm.agent.runtimes.docker.containers.options import add_options, unknown_to
 from meshswarm.agent.runtimes.docker.containers.spec import config_of
-from meshswarm.agent.runtimes.docker.engine.clients import Traits
+from meshswarm.agent.runtimes.docker.engine.connection import Traits
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import Invalid
 from meshswarm.model.resources import Resources

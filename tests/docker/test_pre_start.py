@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from meshswarm.agent.runtimes.docker import cleanup
+from meshswarm.agent.runtimes.docker import background
 from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.task_record import HeldState
 from meshswarm.errors import Invalid
@@ -181,7 +181,7 @@ async def test_a_stop_ends_them_within_the_grace_period(ground: DockerGround) ->
 async def test_what_lost_its_task_is_removed(
     ground: DockerGround, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cleanup, "SWEEP_S", 0.1)
+    monkeypatch.setattr(background, "SWEEP_S", 0.1)
     steps = f"pre_start: [{{command: [sh, -c, '{SLEEP}']}}]"
     async with ground.running() as runtime:
         await _begun(runtime, _runs(ground, SLEEP, steps))

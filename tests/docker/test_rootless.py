@@ -6,17 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.actions.doctor import engine_checks
-from meshswarm.actions.doctor.gather_engine import engine_facts
-from meshswarm.actions.doctor.host_facts import EngineFacts, EngineProblem, HostTools
-from meshswarm.agent.runtimes.docker.engine import address
+from meshswarm.actions.doctor import host_checks
+from meshswarm.actions.doctor.host_facts import EngineFacts, EngineProblem, HostTools, engine_facts
+from meshswarm.agent.runtimes.docker.engine import cli_settings
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from tests.support.fake_engine import FakeEngine
 
 
 @pytest.fixture(autouse=True)
 def _user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(address, "USUAL_SOCKET", f"unix://{tmp_path}/usual.sock")
+    monkeypatch.setattr(cli_settings, "USUAL_SOCKET", f"unix://{tmp_path}/usual.sock")
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     monkeypatch.delenv("DOCKER_HOST", raising=False)
     for name in ("HOME", "XDG_RUNTIME_DIR"):
@@ -33,15 +32,15 @@ def test_the_node_and_doctor_reach_an_engine_that_starts_later(tmp_path: Path) -
 
 
 def test_the_variable_and_a_usable_engine_of_the_host_come_first(tmp_path: Path) -> None:
-    assert address.default_address() == address.USUAL_SOCKET
-    (unit := tmp_path / address.ROOTLESS_UNIT).parent.mkdir(parents=True)
+    assert cli_settings.default_address() == cli_settings.USUAL_SOCKET
+    (unit := tmp_path / cli_settings.ROOTLESS_UNIT).parent.mkdir(parents=True)
     unit.touch()
-    assert address.default_address() == f"unix://{tmp_path}/docker.sock"
+    assert cli_settings.default_address() == f"unix://{tmp_path}/docker.sock"
     (tmp_path / "usual.sock").touch()
-    assert address.default_address() == address.USUAL_SOCKET
-    assert address.default_address({"DOCKER_HOST": "unix:///named"}) == "unix:///named"
+    assert cli_settings.default_address() == cli_settings.USUAL_SOCKET
+    assert cli_settings.default_address({"DOCKER_HOST": "unix:///named"}) == "unix:///named"
 
 
 def test_doctor_starts_the_users_engine_instead_of_the_hosts() -> None:
     facts = EngineFacts(address="unix:///run/user/7/docker.sock", problem=EngineProblem.NO_SOCKET)
-    assert "systemctl --user" in str(engine_checks._unusable(facts, HostTools()).hint)
+    assert "systemctl --user" in str(host_checks._unusable(facts, HostTools()).hint)

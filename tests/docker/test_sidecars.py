@@ -12,8 +12,7 @@ from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.saved.state_file import MemoryFile
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.dependency import Dependency
-from meshswarm.model.service import RuntimeKind, Service
+from meshswarm.model.service import Dependency, RuntimeKind, Service
 from meshswarm.model.task import Task, TaskStatus
 from meshswarm.store.assignments import SentAssignments
 from meshswarm.store.commands import Command, PutService, ReportTasks, TaskReport

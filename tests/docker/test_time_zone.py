@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshswarm.agent.runtimes.docker.containers import time_zone
+from meshswarm.agent.runtimes.docker.containers import host_files
 from meshswarm.model.volume import Mount, MountKind
 from tests.docker.ground import DockerGround, started
 
@@ -14,7 +14,7 @@ def mount(**fields):
 
 @pytest.fixture
 def etc(tmp_path, monkeypatch):
-    monkeypatch.setattr(time_zone, "ETC", tmp_path)
+    monkeypatch.setattr(host_files, "ETC", tmp_path)
     return tmp_path
 
 
@@ -30,17 +30,17 @@ def etc(tmp_path, monkeypatch):
 def test_the_zone_is_the_one_to_which_localtime_links(etc, link, name):
     if link:
         (etc / "localtime").symlink_to(link)
-    assert name == time_zone.zone_name()
+    assert name == host_files.zone_name()
 
 
 def test_only_a_read_only_mount_of_a_missing_file_is_replaced(etc):
     mounts = (mount(), mount(read_only=False), mount(source="/etc/hostname"))
-    assert [True, False, False] == list(map(time_zone.is_missing, mounts))
+    assert [True, False, False] == list(map(host_files.is_missing, mounts))
     (etc / "timezone").mkdir()  # as Compose leaves it
-    assert time_zone.is_missing(mount())
+    assert host_files.is_missing(mount())
     (etc / "timezone").rmdir()
     (etc / "timezone").write_text("Asia/Tokyo\n")
-    assert not time_zone.is_missing(mount())
+    assert not host_files.is_missing(mount())
 
 
 @pytest.mark.docker

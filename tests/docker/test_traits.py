@@ -8,7 +8,7 @@ import pytest
 from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.docker.containers import limits
 from meshswarm.agent.runtimes.docker.containers.spec import config_of, mount_of
-from meshswarm.agent.runtimes.docker.engine.clients import Traits
+from meshswarm.agent.runtimes.docker.engine.connection import Traits
 from meshswarm.agent.runtimes.docker.engine.errors import failure_of
 from meshswarm.agent.runtimes.interface import Executed, RuntimeFailure
 from meshswarm.ids import TaskId

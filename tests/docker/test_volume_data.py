@@ -12,8 +12,7 @@ import pytest
 from meshswarm.agent.volumes import folders
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.errors import Conflict, NotFound, Unavailable
-from meshswarm.features.volume_transfers.agent.sending import sent, verified
-from meshswarm.features.volume_transfers.agent.steps import MOVE_LABEL, TransferStep
+from meshswarm.features.volume_transfers.agent.steps import MOVE_LABEL, TransferStep, sent, verified
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.mesh.requests import Chunk
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.runtimes.docker import cleanup
+from meshswarm.agent.runtimes.docker import background
 from meshswarm.agent.runtimes.docker import runtime as docker
 from meshswarm.agent.runtimes.docker.volumes.task_volumes import differences_of
 from meshswarm.agent.runtimes.interface import RuntimeFailure
@@ -28,7 +28,7 @@ FIRST, SECOND = "demo_web.1.t1", "demo_web.1.t2"
 @pytest.fixture(autouse=True)
 def _impatience(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(docker, "RELIST_S", 0.2)
-    monkeypatch.setattr(cleanup, "SWEEP_S", 0.1)
+    monkeypatch.setattr(background, "SWEEP_S", 0.1)
 
 
 def keeping(task_id: str = "t1") -> Assignment:

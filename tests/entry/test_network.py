@@ -1,9 +1,8 @@
 """All stacks share the entry's network, so it has none of their short names."""
 
 from meshswarm.entry.services import NETWORK
-from meshswarm.model.addresses import DEFAULT_POOL
 from meshswarm.model.entry import ENTRY
-from meshswarm.model.network import Wire
+from meshswarm.model.network import DEFAULT_POOL, Wire
 from meshswarm.network.outlook import Outlook
 from meshswarm.network.routes import routes_of
 from meshswarm.network.zones import zones_of

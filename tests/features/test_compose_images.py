@@ -4,9 +4,9 @@ from contextlib import closing
 
 import pytest
 
-from meshswarm.agent.runtimes.docker.engine.clients import Traits
+from meshswarm.agent.runtimes.docker.engine.connection import Traits
 from meshswarm.agent.runtimes.docker.engine.descriptions import content_of
-from meshswarm.features.compose_projects.engine import ProjectEngine
+from meshswarm.features.compose_projects.agent import ProjectEngine
 
 OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")
 CONTAINER = {

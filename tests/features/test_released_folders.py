@@ -9,9 +9,9 @@ from unittest.mock import AsyncMock
 import attrs
 import pytest
 
-from meshswarm.features.backup.agent.replaced import ReplacedData
+from meshswarm.features.backup.agent.copies import ReplacedData
 from meshswarm.features.kept_logs import agent as kept_logs
-from meshswarm.features.vitals.week import read_points
+from meshswarm.features.vitals.leader import read_points
 from meshswarm.formats import codec
 from meshswarm.model.kept_logs import KeptLog
 from meshswarm.model.volume_transfer import retained_name

@@ -17,9 +17,9 @@ from meshswarm.forecast.forecast import (
     ServiceForecast,
     forecast,
 )
+from meshswarm.forecast.hosts import Shape
 from meshswarm.forecast.ideal import CheckedDecide
 from meshswarm.forecast.imported_cluster import Assumptions
-from meshswarm.forecast.shape import Shape
 from meshswarm.ids import NodeId
 from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import Availability, NodeRole, NodeState

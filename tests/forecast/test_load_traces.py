@@ -2,8 +2,8 @@
 
 import pytest
 
-from meshswarm.features.autoscale.decide.supply import Supply
-from meshswarm.forecast.load_traces import HOUR_S, Plant, Sample, Score, traces
+from meshswarm.features.autoscale.decide.needs import Supply
+from meshswarm.forecast.load_forecast import HOUR_S, Plant, Sample, Score, traces
 from meshswarm.model.autoscale import Metric
 from tools.bench.autoscale_rule import KubernetesRule, better_in, compared
 

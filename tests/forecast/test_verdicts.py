@@ -15,7 +15,7 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.listing import problems_in
-from meshswarm.reports.problems.measures import Measures
+from meshswarm.reports.problems.problem import Measures
 from meshswarm.reports.verdict import Survival, Verdict, verdict_lines, verdict_row
 from meshswarm.store.commands import PutConfig, PutService, PutStack
 from meshswarm.store.topics.entry import ConfigureEntry

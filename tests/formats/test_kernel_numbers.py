@@ -12,11 +12,11 @@ import subprocess
 
 import pytest
 
-from meshswarm.agent.network import nftables
+from meshswarm.agent.network import programs
 from meshswarm.agent.runtimes.process import output
 from meshswarm.agent.volumes import folders
-from meshswarm.features.standby.agent import datagrams
-from meshswarm.features.standby.agent.btrfs import engine, system
+from meshswarm.features.standby.agent import deputy
+from meshswarm.features.standby.agent.btrfs import live_volumes, system
 from meshswarm.formats import linux_calls
 from meshswarm.mesh import connections
 from meshswarm.node import process_files
@@ -35,8 +35,8 @@ NUMBERS = {
     "sizeof(struct timex) <= 512": 1,
     "AT_FDCWD": folders._AT_FDCWD,
     "RENAME_EXCHANGE": folders._RENAME_EXCHANGE,
-    "NETLINK_NETFILTER": nftables._NETLINK_NETFILTER,
-    "IP_FREEBIND": datagrams._IP_FREEBIND,
+    "NETLINK_NETFILTER": programs._NETLINK_NETFILTER,
+    "IP_FREEBIND": deputy._IP_FREEBIND,
     "FALLOC_FL_KEEP_SIZE": output.FALLOC_FL_KEEP_SIZE,
     "FALLOC_FL_PUNCH_HOLE": output.FALLOC_FL_PUNCH_HOLE,
     "BPF_TCP_ESTABLISHED": connections._ESTABLISHED,
@@ -57,7 +57,7 @@ LAYOUTS = {
     "btrfs_ioctl_get_subvol_rootref_args": (system._ROOTREFS, "num_items"),
     "btrfs_ioctl_fs_info_args": (system._FILE_SYSTEM_INFO, "fsid"),
     "btrfs_ioctl_dev_info_args": (system._DEVICE_INFO, "devid bytes_used total_bytes"),
-    "ucred": (engine._CREDENTIALS, "pid uid gid"),
+    "ucred": (live_volumes._CREDENTIALS, "pid uid gid"),
     "linger": (struct.Struct("ii"), "l_onoff l_linger"),
 }
 

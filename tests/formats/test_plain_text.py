@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshswarm.formats.plain_text import plain_line, plain_text
+from meshswarm.formats.wording import plain_line, plain_text
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from meshswarm.calls.known_tables import MARKS
+from meshswarm.calls.attempts import MARKS
 from meshswarm.cluster.consensus import wire
 from meshswarm.errors import MeshswarmError
 from meshswarm.mesh.endpoint import Endpoint

@@ -98,7 +98,7 @@ def test_exec_passes_bytes_and_reports_failures(cluster):
 
 
 def test_a_command_with_too_much_output_is_killed(cluster, monkeypatch):
-    monkeypatch.setattr("meshswarm.sdk.execution.OUTPUT_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("meshswarm.sdk.cluster.OUTPUT_BYTES_MAX", 1 << 20)
     with pytest.raises(meshswarm.MeshswarmError, match="more than 1 MiB"):
         cluster.exec("web", "sh -c 'echo $$ > pid; exec yes'")
     eventually(lambda: not is_alive(Path("pid").read_text().strip()))

@@ -1,6 +1,6 @@
 """Dropped messages are all counted, but their sources are remembered only up to a limit."""
 
-from meshswarm.mesh.drop_counts import SOURCES_MAX, DropCause, DropCounts
+from meshswarm.mesh.shared_state import SOURCES_MAX, DropCause, DropCounts
 from tests.support.growth import items_in
 
 

@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.errors import Conflict, OutcomeUnknown, Unavailable
-from meshswarm.mesh import identity_takeover, keys
+from meshswarm.mesh import keys, listener
 from meshswarm.mesh.channel import Channel
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.frames import Type
@@ -309,7 +309,7 @@ async def test_a_newer_process_replaces_an_older_one_that_is_gone() -> None:
 async def test_an_older_process_that_hangs_is_given_up_and_then_told(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(identity_takeover, "GONE_S", 0.5)
+    monkeypatch.setattr(listener, "GONE_S", 0.5)
     monkeypatch.setattr(Channel, "_take_ping", lambda *_: None)
     pair = keys.generate()
     server = Server([peer_of(pair, "asker")])

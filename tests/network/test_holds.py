@@ -9,9 +9,9 @@ from meshswarm.errors import Denied
 from meshswarm.features.entry.access import METHODS
 from meshswarm.features.entry.agent.document import document_of, sources_in
 from meshswarm.features.entry.agent.holds import FOR_OTHERS_S, Holds
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.rollout import FailureAction, UpdateOrder, UpdatePolicy
+from meshswarm.model.service import Dependency
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.task import Health, Reason, TaskState
 from meshswarm.network.endpoints import Standing

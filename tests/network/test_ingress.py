@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 from hypothesis import given
 
-from meshswarm.agent.network.netserver.targets import Targets
+from meshswarm.agent.network.netserver.forwarding import Targets
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.network.endpoints import PREFERENCE, Standing
 from meshswarm.network.ingress import ingresses_of

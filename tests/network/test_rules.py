@@ -8,11 +8,10 @@ import pytest
 from attrs import evolve
 from hypothesis import given, settings
 
-from meshswarm.agent.network.nftables import Nftables
-from meshswarm.agent.network.programs import batch, inside
+from meshswarm.agent.network.programs import Nftables, batch, inside
 from meshswarm.network import devices, rules
+from meshswarm.network.devices import overlap, sources_of
 from meshswarm.network.endpoints import Standing, chosen
-from meshswarm.network.host_routes import overlap, sources_of
 from meshswarm.network.ingress import ingresses_of
 from tests.support.outlooks import HTTP, NET, node, outlook, outlooks, service, task
 from tools.rig.rig import raised

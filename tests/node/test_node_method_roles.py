@@ -8,7 +8,7 @@ from meshswarm.errors import Denied
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.access import AccessRole
 from meshswarm.model.node import NodeDescription, NodeRole
-from meshswarm.node.node_methods import METHODS
+from meshswarm.node.leader_features import METHODS
 from meshswarm.store.commands import RegisterNode
 from tests.cluster.test_refusals import PAIRS, WORKER, dropped, link_of, propose, undisturbed
 from tests.support.patience import PATIENCE_S

@@ -8,7 +8,7 @@ from attrs import evolve
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import Roster
 from meshswarm.node.role import Again, RoleWatch
-from meshswarm.node.roster_file import RosterFile
+from meshswarm.node.start import RosterFile
 from tests.support.managers import until
 
 WORKER = Roster(role=NodeRole.WORKER, managers=())

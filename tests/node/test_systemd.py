@@ -11,7 +11,7 @@ import pytest
 from meshswarm.agent import init_system
 from meshswarm.cli.configs.commands import example_text
 from meshswarm.cluster.outbound import command
-from meshswarm.node import lifecycle, shutdown, systemd
+from meshswarm.node import lifecycle, role, systemd
 from meshswarm.settings import LivenessSection
 
 
@@ -55,9 +55,9 @@ def test_the_log_says_if_the_init_system_is_too_busy_to_answer(
 
 
 def test_the_unit_outwaits_a_shutdown_and_stops_before_the_engine() -> None:
-    asking_s = 2 * init_system.ASK_S + shutdown.ANSWER_S + lifecycle.ANNOUNCE_S
-    assert asking_s + shutdown.HAND_OVER_S + lifecycle.HAND_OVER_S < shutdown.SPARE_S
-    assert LivenessSection().shutdown_ms / 1_000 + shutdown.SPARE_S < int(unit()["TimeoutStopSec"])
+    asking_s = 2 * init_system.ASK_S + role.ANSWER_S + lifecycle.ANNOUNCE_S
+    assert asking_s + role.HAND_OVER_S + lifecycle.HAND_OVER_S < role.SPARE_S
+    assert LivenessSection().shutdown_ms / 1_000 + role.SPARE_S < int(unit()["TimeoutStopSec"])
     assert {"docker.service", "containerd.service"} <= set(unit()["After"].split())
 
 

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from meshswarm.pacing.loop_turns import Turns
+from meshswarm.pacing.waiting import Turns
 from tests.support.patience import PATIENCE_S
 
 

@@ -2,7 +2,7 @@
 
 from meshswarm.ids import Index, NodeId, Term
 from meshswarm.raft.messages import AppendReply
-from meshswarm.raft.outbox import Outbox
+from meshswarm.raft.ready import Outbox
 from tests.support.raft_script import Script
 
 

@@ -10,7 +10,7 @@ import subprocess
 
 import pytest
 
-from meshswarm.children.buttons import actions_for
+from meshswarm.children.dashboard import actions_for
 from meshswarm.cli.contexts.connection import connect
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE

@@ -12,10 +12,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshswarm.actions.git.builds import with_current_images
+from meshswarm.actions.git.deploying import with_current_images
 from meshswarm.actions.stacks import deploy as deploying
 from meshswarm.actions.stacks.prepare import Choices
-from meshswarm.agent.runtimes.docker.engine.clients import trim_build_cache
+from meshswarm.agent.runtimes.docker.engine.connection import trim_build_cache
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.main import main
 from meshswarm.errors import MeshswarmError, Unavailable

@@ -14,7 +14,7 @@ from unittest import mock
 
 import pytest
 
-from meshswarm.features.vitals.week import read_points
+from meshswarm.features.vitals.leader import read_points
 from meshswarm.pacing.wall_clock import now_ms
 from tests.integration.test_http_entry import DNS_COMMAND
 from tests.support.dev import eventually

@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 from attrs import define, evolve
 
-from meshswarm.features.vitals.decide.requests import ENOUGH
+from meshswarm.features.vitals.decide.releases import ENOUGH
 from tests.support.dev import eventually
 from tests.support.guide import Reader
 from tests.support.guide_site import domain_of, own_words, resolve

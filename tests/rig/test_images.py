@@ -14,7 +14,7 @@ import pytest
 from meshswarm.actions.images.push import LocalImage
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.cli.main import main
-from meshswarm.model.image_messages import DAMAGED, TIDY
+from meshswarm.model.image import DAMAGED, TIDY
 from meshswarm.store.lookups.images import engine_nodes
 from tests.support.damage import flipped
 from tests.support.dev import eventually

@@ -4,8 +4,8 @@ import socket
 
 import pytest
 
-from meshswarm.agent.network.links import Links
-from meshswarm.model.addresses import mac_of
+from meshswarm.agent.network.kernel import Links
+from meshswarm.model.network import mac_of
 from tests.support.dev import eventually
 from tests.support.outlooks import NET, node, outlook, task
 from tools.rig.rig import raised

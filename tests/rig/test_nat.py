@@ -7,7 +7,7 @@ from attrs import evolve
 
 from meshswarm.agent.network import programs
 from meshswarm.agent.network.echoes import MISSES, Echoes, about_silence
-from meshswarm.agent.network.links import Links
+from meshswarm.agent.network.kernel import Links
 from meshswarm.network.devices import TUNNEL_PORT, VXLAN_PORT, tunnel_of
 from tests.support.dev import eventually
 from tests.support.outlooks import node, outlook

@@ -13,7 +13,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from meshswarm.model.addresses import substitutes_of
+from meshswarm.model.network import substitutes_of
 from tests.rig.test_services import are_ready, view
 from tests.support.dev import eventually
 from tests.support.firewalls import close_with_ufw

@@ -11,7 +11,7 @@ import pytest
 from meshswarm.cli.main import main
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeRole
-from meshswarm.store.lookups.registries import engine_nodes
+from meshswarm.store.lookups.images import asking_nodes
 from tests.support.dev import eventually
 from tests.support.registry import HOST, PASSWORDS, USER, Registry
 from tests.support.shop_hosts import view
@@ -92,7 +92,7 @@ def user(tmp_path, capsys, monkeypatch):
 
 def roles(hosts):
     with contextlib.suppress(Unavailable):
-        return [node.role for node in engine_nodes(view(hosts))]
+        return [node.role for node in asking_nodes(view(hosts))]
     return []
 
 

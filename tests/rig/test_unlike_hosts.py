@@ -13,9 +13,9 @@ import sys
 import pytest
 
 from meshswarm.agent.fence.processes import Finder
-from meshswarm.agent.network.resets import peers_of
-from meshswarm.model.addresses import mac_of
+from meshswarm.agent.network.containers import peers_of
 from meshswarm.model.entry import ENTRY
+from meshswarm.model.network import mac_of
 from meshswarm.network.devices import tunnel_of
 from tests.rig.test_services import are_ready
 from tests.support.dev import eventually

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from meshswarm.errors import Unavailable
-from meshswarm.sdk.streams import open_streams
+from meshswarm.sdk.cluster import open_streams
 
 
 @pytest.mark.parametrize(("only_newest", "expected"), [(False, [0, 1, 2]), (True, [2])])

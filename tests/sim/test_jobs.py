@@ -6,9 +6,8 @@ import pytest
 from attrs import evolve
 
 from meshswarm.control.jobs import fires as jobs
-from meshswarm.forecast.hosts import WORK
-from meshswarm.forecast.shape import EPOCH_MS, Shape
-from meshswarm.forecast.violation import Violation
+from meshswarm.forecast.clock import Violation
+from meshswarm.forecast.hosts import EPOCH_MS, WORK, Shape
 from meshswarm.ids import Index, JobId, NodeId, ServiceId
 from meshswarm.model.job import Concurrency, JobSpec, Run, RunPhase, Schedule
 from meshswarm.model.service import (

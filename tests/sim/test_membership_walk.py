@@ -8,11 +8,11 @@ from functools import partial
 import pytest
 
 from meshswarm.cluster.members.join_token import TokenContent
-from meshswarm.forecast.shape import ELECTION_MS, Shape
+from meshswarm.forecast.hosts import ELECTION_MS, Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.ids import NodeId
-from meshswarm.model.joining import SECRET_BYTES
 from meshswarm.model.node import NodeRole
+from meshswarm.model.roster import SECRET_BYTES
 from meshswarm.store.commands import Command
 from meshswarm.store.topics.members import RemoveMember, SetMemberRole
 from tests.support.joining_world import JoiningWorld, joining_hosts

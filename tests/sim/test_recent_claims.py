@@ -8,7 +8,7 @@ import pytest
 
 from meshswarm.control.scheduling import occupancy
 from meshswarm.control.scheduling.claims import Claims, claims_in
-from meshswarm.store.lookups.vacancies import Vacancies
+from meshswarm.store.lookups.replacements import Vacancies
 from meshswarm.store.view import View
 from tests.support.seeds import sampled
 from tools.sim.placement.cluster import Cluster

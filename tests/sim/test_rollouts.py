@@ -7,7 +7,7 @@ import pytest
 from attrs import frozen
 
 from meshswarm.agent.task_record import Exit
-from meshswarm.forecast.shape import Shape
+from meshswarm.forecast.hosts import Shape
 from meshswarm.ids import NodeId
 from meshswarm.model.rollout import (
     FailureAction,

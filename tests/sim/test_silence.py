@@ -8,13 +8,11 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
-from meshswarm.cluster.agents.heartbeat_vouching import HeartbeatVouching
-from meshswarm.cluster.agents.last_heard import LastHeard
+from meshswarm.cluster.agents.last_heard import HeartbeatVouching, LastHeard
 from meshswarm.control.nodes import lost_tasks
-from meshswarm.control.nodes.mass_outage import tell_mass_outage
-from meshswarm.forecast.hosts import DISTURBED_MS
-from meshswarm.forecast.shape import HEARTBEAT_MS, Shape
-from meshswarm.forecast.violation import Violation
+from meshswarm.control.nodes.states import tell_mass_outage
+from meshswarm.forecast.clock import Violation
+from meshswarm.forecast.hosts import DISTURBED_MS, HEARTBEAT_MS, Shape
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Comparison, Constraint, RuntimeKind, ServiceSpec, TaskSpec

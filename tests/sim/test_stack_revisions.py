@@ -6,10 +6,11 @@ from functools import partial
 import pytest
 
 from meshswarm.agent.task_record import Exit
-from meshswarm.forecast.shape import Shape
-from meshswarm.model.dependency import Condition, Dependency
+from meshswarm.forecast.hosts import Shape
 from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import (
+    Condition,
+    Dependency,
     Mode,
     RestartCondition,
     RestartPolicy,

@@ -10,8 +10,8 @@ from attrs import evolve
 
 from meshswarm.cluster import manager_node
 from meshswarm.cluster.members import witness
-from meshswarm.forecast.shape import Shape
-from meshswarm.forecast.violation import Violation
+from meshswarm.forecast.clock import Violation
+from meshswarm.forecast.hosts import Shape
 from meshswarm.raft import election
 from meshswarm.store.commands import UpdateNode
 from meshswarm.store.lookups.standby import sorted_groups

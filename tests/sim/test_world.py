@@ -9,12 +9,10 @@ import pytest
 from meshswarm.cluster.journal.files import JournalWrite
 from meshswarm.cluster.snapshots.files import Stored
 from meshswarm.errors import OutcomeUnknown, Unavailable
-from meshswarm.forecast.clock import THREAD_MS, Clock, EventLoop
+from meshswarm.forecast.clock import THREAD_MS, Clock, EventLoop, Violation
 from meshswarm.forecast.disk import RETRY_MS, Adopt, Disk, Drop
-from meshswarm.forecast.hosts import Host
-from meshswarm.forecast.shape import EPOCH_MS, Shape
+from meshswarm.forecast.hosts import EPOCH_MS, Host, Shape
 from meshswarm.forecast.trace import Trace
-from meshswarm.forecast.violation import Violation
 from meshswarm.ids import Index, NodeId, Term
 from meshswarm.model.node import NodeRole
 from meshswarm.raft.types import (

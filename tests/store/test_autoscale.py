@@ -9,7 +9,7 @@ from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.commands import PutService, PutStack, RemoveService, ScaleService
 from meshswarm.store.handlers.autoscale import scaling_of
-from meshswarm.store.topics.autoscale import StepReplicas
+from meshswarm.store.topics.pools import StepReplicas
 from meshswarm.store.view import View
 from tests.support.builders import commit, service_spec
 

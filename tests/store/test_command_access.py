@@ -26,6 +26,7 @@ from meshswarm.store.topics import jobs as job_commands
 from meshswarm.store.topics import standby as standby_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
+from meshswarm.store.topics.credentials import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.topics.docker_objects import (
     DeclareNetwork,
     PostService,
@@ -34,9 +35,8 @@ from meshswarm.store.topics.docker_objects import (
 )
 from meshswarm.store.topics.git import PauseSource, SyncSource
 from meshswarm.store.topics.images import NameImage, PutImage, RemoveImage
-from meshswarm.store.topics.registries import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.topics.stack_revisions import RollBackStack
-from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
+from meshswarm.store.topics.volumes import BeginTransfer, CancelTransfer
 from meshswarm.store.view import View
 from tests.support.builders import service_spec
 from tests.support.fake_cluster import cluster_of, then

@@ -4,10 +4,9 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.ids import NodeId, TaskId, Version
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.file import FileKind, FileUse, Reload, Secret
 from meshswarm.model.rollout import RolloutPhase, RolloutReason
-from meshswarm.model.service import ServiceSpec
+from meshswarm.model.service import Dependency, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import DesiredState
 from meshswarm.store.assignments import SentAssignments

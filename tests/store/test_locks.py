@@ -4,7 +4,7 @@ import pytest
 
 from meshswarm.errors import Conflict
 from meshswarm.store.commands import Command
-from meshswarm.store.topics.locks import LockCluster, UnlockCluster
+from meshswarm.store.topics.cluster import LockCluster, UnlockCluster
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.builders import NOW_MS, commit

@@ -14,7 +14,7 @@ from meshswarm.store.log_times import Kind, event_times, kind_of, rows_in
 from meshswarm.store.lookups.backups import newest_first
 from meshswarm.store.rows import Row
 from meshswarm.store.topics.backups import BeginBackup, EndBackup
-from meshswarm.store.topics.clock import SetClockBack
+from meshswarm.store.topics.cluster import SetClockBack
 from meshswarm.store.topics.members import PutJoinToken
 from meshswarm.store.view import Table
 from tests.support import schema

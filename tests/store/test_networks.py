@@ -6,7 +6,7 @@ from attrs import evolve
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import NodeId
 from meshswarm.store.commands import Command, LoseTask, PutService
-from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
+from meshswarm.store.topics.cluster import ForgetNetwork, NumberNode, PutNetwork
 from tests.support.builders import commit
 from tests.support.fake_cluster import running, then
 from tests.support.wired import PLAIN, member, wired

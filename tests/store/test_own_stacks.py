@@ -4,7 +4,7 @@ from attrs import evolve
 
 from meshswarm.formats import codec
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.config import OWNER_LABEL
+from meshswarm.model.file import OWNER_LABEL
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.store.commands import PutConfig, PutStack

@@ -11,8 +11,8 @@ from meshswarm.model.node_pool import PoolSpec
 from meshswarm.store.commands import Command, PutSecretsKey
 from meshswarm.store.lookups.backups import is_held, plan_of
 from meshswarm.store.topics.backups import EndHold
+from meshswarm.store.topics.cluster import LockCluster
 from meshswarm.store.topics.git import PutSource
-from meshswarm.store.topics.locks import LockCluster
 from meshswarm.store.topics.members import (
     BeginAnew,
     ImportMembers,

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from attrs import evolve, fields_dict
 
-from meshswarm.calls import known_tables
-from meshswarm.calls.known_tables import KnownTables
+from meshswarm.calls import attempts
+from meshswarm.calls.attempts import KnownTables
 from meshswarm.errors import Conflict, Invalid, Unavailable
 from meshswarm.formats.codec import stored_name
 from meshswarm.ids import NodeId, ServiceId, TaskId
@@ -125,7 +125,7 @@ def test_the_members_that_run_an_earlier_release_are_behind():
 
 
 def test_a_client_asks_for_the_tables_of_the_release_before_if_it_is_refused(monkeypatch):
-    monkeypatch.setattr(known_tables, "NEWS", News(tables=frozenset({Table.JOBS})))
+    monkeypatch.setattr(attempts, "NEWS", News(tables=frozenset({Table.JOBS})))
     tables, refusal = KnownTables(), Invalid("no such table")
     assert len(tables.asked(())["tables"]) == len(Table)
     tables.forgo_new(refusal)

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from meshswarm.formats import codec
 from meshswarm.formats.codec import Undecodable
 from meshswarm.ids import Version
-from meshswarm.model.config import Config
+from meshswarm.model.file import Config
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.rows import PlainRow
 from meshswarm.store.tables import PLAIN_TABLES

@@ -24,7 +24,7 @@ from meshswarm.store.topics.standby import (
     SetStandbys,
     SwitchPrimary,
 )
-from meshswarm.store.topics.volume_transfers import BeginTransfer
+from meshswarm.store.topics.volumes import BeginTransfer
 from tests.support.standby_world import (
     A,
     B,

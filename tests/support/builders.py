@@ -9,12 +9,19 @@ from typing import Any
 from attrs import evolve
 
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, Term, Version
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.job import Run
 from meshswarm.model.node import Availability, Node, NodeDescription, NodeRole, NodeState
 from meshswarm.model.resources import DeviceOffer, Resources
 from meshswarm.model.rollout import UpdatePolicy
-from meshswarm.model.service import Mode, Revision, RuntimeKind, Service, ServiceSpec, TaskSpec
+from meshswarm.model.service import (
+    Dependency,
+    Mode,
+    Revision,
+    RuntimeKind,
+    Service,
+    ServiceSpec,
+    TaskSpec,
+)
 from meshswarm.model.task import DesiredState, Fencing, Health, Reason, Task, TaskState, TaskStatus
 from meshswarm.model.volume import HeldVolumes, LostNode
 from meshswarm.store.apply import Applied, apply

@@ -7,10 +7,9 @@ from attrs import evolve
 from hypothesis import strategies as st
 
 from meshswarm.ids import Index, JobId, NodeId, ServiceId, TaskId, Version
-from meshswarm.model.addresses import DEFAULT_POOL
 from meshswarm.model.file import FileKind, FileUse, Reload
 from meshswarm.model.job import FireVerdict, JobSpec, RunPhase, RunReason, Schedule
-from meshswarm.model.network import Network, NetworkUse, Wire
+from meshswarm.model.network import DEFAULT_POOL, Network, NetworkUse, Wire
 from meshswarm.model.node import Availability, NodeDescription, NodeRole, NodeState
 from meshswarm.model.rollout import RolloutPhase, RolloutReason
 from meshswarm.model.service import Mode, ServiceSpec
@@ -52,6 +51,7 @@ from meshswarm.store.commands import (
     UpdateNode,
     UseNewest,
 )
+from meshswarm.store.topics.cluster import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.topics.jobs import (
     CancelRun,
     DecideFire,
@@ -63,7 +63,6 @@ from meshswarm.store.topics.jobs import (
     RunJob,
     SetRun,
 )
-from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.topics.nodes import AnnounceRestart, ForgetNode, RecordNodeEvent
 from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
 from meshswarm.store.view import View

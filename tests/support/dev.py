@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from meshswarm.features.autoscale.decide.supply import serving_tasks
+from meshswarm.features.autoscale.decide.needs import serving_tasks
 from meshswarm.store.view import View
 from tests.support.forked import run_forked
 from tests.support.patience import PATIENCE_S

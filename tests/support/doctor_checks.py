@@ -14,7 +14,7 @@ from meshswarm.actions.doctor.gather_cluster import ClusterFacts
 from meshswarm.model.network import Network
 from meshswarm.model.node import Node
 from meshswarm.model.task import Reason, Task
-from meshswarm.reports.explain.outages import Outage
+from meshswarm.reports.explain.ways_out import Outage
 from meshswarm.reports.problems import backups, managers
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import Problem

@@ -9,7 +9,7 @@ import os
 import threading
 from collections.abc import Sequence
 
-from meshswarm.cluster.journal.disk import STALL_MS
+from meshswarm.cluster.journal.files import STALL_MS
 from meshswarm.cluster.journal.journal import Journal
 from meshswarm.cluster.journal.mark import SyncFailed
 

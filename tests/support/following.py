@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 from meshswarm.features.git.leader.children import Children
-from meshswarm.features.git.leader.keeper import GitKeeper
+from meshswarm.features.git.leader.poller import GitKeeper
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.git import Folder, SourceSpec
 from meshswarm.store.topics.git import PutSource, SyncSource

@@ -24,7 +24,7 @@ from socketserver import ThreadingTCPServer
 
 import pytest
 
-from meshswarm.features.git.program.keys import deploy_key, fingerprints
+from meshswarm.features.git.program.clone import deploy_key, fingerprints
 
 UNPACKED = Path(sys.prefix, "ssh-server")
 """The files of sshd's packages. Installing them would add a service and a user to this machine."""

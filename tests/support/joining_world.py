@@ -17,26 +17,23 @@ from meshswarm import __version__
 from meshswarm import settings as settings_file
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.cluster.members.join_token import TokenContent
-from meshswarm.cluster.members.membership import Membership
-from meshswarm.cluster.members.rosters import MANAGERS
+from meshswarm.cluster.members.membership import MANAGERS, Membership
 from meshswarm.errors import Denied, KeyRefused, MeshswarmError, Unavailable
 from meshswarm.forecast.clock import EventLoop
-from meshswarm.forecast.hosts import Host
-from meshswarm.forecast.shape import Shape
+from meshswarm.forecast.hosts import Host, Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh import peers
 from meshswarm.mesh.peers import EVERYONE, Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, Request
-from meshswarm.model.joining import JOIN, JoinAnswer, JoinRequest
 from meshswarm.model.node import NodeRole
+from meshswarm.model.roster import JOIN, JoinAnswer, JoinRequest
 from meshswarm.node.joining import CALL_S, PAUSE_S
 from meshswarm.node.lifecycle import _prepare_stop as prepare_stop
 from meshswarm.node.part_settings import membership_of
 from meshswarm.node.role import RoleWatch
-from meshswarm.node.roster_file import RosterFile
-from meshswarm.node.start import StoredRoster, addresses_of, start_of
+from meshswarm.node.start import RosterFile, StoredRoster, addresses_of, start_of
 from meshswarm.settings import (
     AgentSection,
     ClientRow,

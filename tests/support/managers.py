@@ -11,7 +11,7 @@ from pathlib import Path
 
 from meshswarm.cli.main import main
 from meshswarm.client import Client, connected
-from meshswarm.cluster.agreed_clock import HostClocks
+from meshswarm.cluster.log_clock import HostClocks
 from meshswarm.cluster.manager_node import Identity, ManagerNode
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.settings import ClusterSettings

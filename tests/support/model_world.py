@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from meshswarm.control.decide import Decision, decide
 from meshswarm.control.nodes.drain import is_leaving
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
-from meshswarm.control.pass_cache import Kept
+from meshswarm.control.pass_state import Kept
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Node
 from meshswarm.model.rollout import UpdateOrder

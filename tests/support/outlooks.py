@@ -2,8 +2,7 @@
 
 from hypothesis import strategies as st
 
-from meshswarm.model.addresses import DEFAULT_POOL
-from meshswarm.model.network import Network, Port, Protocol, Wire
+from meshswarm.model.network import DEFAULT_POOL, Network, Port, Protocol, Wire
 from meshswarm.network.endpoints import Standing, TaskEndpoint
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute

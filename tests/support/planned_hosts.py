@@ -3,9 +3,8 @@
 from attrs import evolve
 
 from meshswarm.actions.hosts.bundles import pinned
-from meshswarm.actions.hosts.facts import Facts, HostNode
+from meshswarm.actions.hosts.facts import PROGRAMS, Facts, HostNode
 from meshswarm.actions.hosts.layout import PROGRAM, RELEASES, example_text
-from meshswarm.actions.hosts.packages import PROGRAMS
 from meshswarm.actions.hosts.steps import SoftwareGoal
 
 GOAL = SoftwareGoal(build="0.6.0-new", unit=example_text("meshswarm.service"))

@@ -2,7 +2,7 @@
 
 from attrs import evolve
 
-from meshswarm.features.pools.decide.kept_nodes import check_step
+from meshswarm.features.pools.decide.capacity import check_step
 from meshswarm.features.pools.decide.provider_answers import ProviderAnswer, Verb, calls_due
 from meshswarm.features.pools.decide.steps import decide_pool
 from meshswarm.model.member import MemberRole

@@ -8,8 +8,7 @@ from typing import Any
 
 import attrs
 
-from meshswarm.model.addresses import DEFAULT_POOL
-from meshswarm.model.network import Network
+from meshswarm.model.network import DEFAULT_POOL, Network
 
 
 def sample(kind: Any) -> Any:

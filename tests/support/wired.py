@@ -7,8 +7,7 @@ from attrs import evolve
 
 from meshswarm.cli.main import main
 from meshswarm.ids import NodeId
-from meshswarm.model.addresses import DEFAULT_POOL
-from meshswarm.model.network import NetworkUse, Wire
+from meshswarm.model.network import DEFAULT_POOL, NetworkUse, Wire
 from meshswarm.model.node import NodeDescription, NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.store.commands import RegisterNode, SetNodeState

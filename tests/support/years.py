@@ -20,7 +20,7 @@ from meshswarm.model.entry import Certificate, Issued, SealedKey
 from meshswarm.model.file import FileKind, FileUse
 from meshswarm.model.git import Commit, Folder, Reading, SourceSpec
 from meshswarm.model.job import JobSpec, Schedule
-from meshswarm.model.last_words import KeptLine
+from meshswarm.model.kept_logs import KeptLine
 from meshswarm.model.node import NodeRole
 from meshswarm.model.service import Mode, RuntimeKind
 from meshswarm.model.stack import StackSpec
@@ -32,8 +32,8 @@ from meshswarm.store.log_entry import Request
 from meshswarm.store.lookups.backups import backup_under_way, data_in
 from meshswarm.store.topics import backups, credentials, entry, git, members, standby, volumes
 from meshswarm.store.topics.images import NameImage, PutImage
-from meshswarm.store.topics.last_words import KeepLastWords
-from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
+from meshswarm.store.topics.vitals import KeepLastWords
+from meshswarm.store.topics.volumes import BeginTransfer, CancelTransfer
 from tests.support import pool_world
 from tests.support.alerts import receiver
 from tests.support.builders import NOW_MS, commit, service_spec

@@ -11,8 +11,8 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from statistics import fmean
 
-from meshswarm.features.autoscale.decide.supply import Supply
-from meshswarm.forecast.load_traces import (
+from meshswarm.features.autoscale.decide.needs import Supply
+from meshswarm.forecast.load_forecast import (
     LOOK_S,
     LoadTrace,
     Plant,

@@ -20,7 +20,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-from meshswarm.agent.network.nftables import Nftables
+from meshswarm.agent.network.programs import Nftables
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.network.rules import TABLE
 from meshswarm.store.commands import ScaleService

@@ -25,8 +25,7 @@ from attrs import evolve
 
 from meshswarm.control.decide import decide
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
-from meshswarm.control.pass_cache import Kept
-from meshswarm.control.pass_state import PassState
+from meshswarm.control.pass_state import Kept, PassState
 from meshswarm.control.scheduling.schedule import place
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.model.network import Port

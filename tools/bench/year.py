@@ -25,7 +25,7 @@ from statistics import median
 
 from attrs import evolve
 
-from meshswarm.cli.cluster.stopped_manager import stopped_manager
+from meshswarm.cli.cluster.recover import stopped_manager
 from meshswarm.cluster.journal.journal import JournalWrite
 from meshswarm.cluster.members.recovery import written
 from meshswarm.cluster.snapshots.files import write_snapshot

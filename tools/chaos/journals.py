@@ -14,8 +14,7 @@ from meshswarm.cluster.journal.journal import Journal
 from meshswarm.cluster.journal.recovery import Recovered
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.snapshots.files import read_slices
-from meshswarm.formats.encryption.data_keys import KeyRing
-from meshswarm.formats.encryption.key_file import wrapping_key
+from meshswarm.formats.encryption.key_file import KeyRing, wrapping_key
 from meshswarm.ids import Index, Term
 from meshswarm.mesh.keys import load, raw
 from meshswarm.mesh.peers import Peer, PeerRole

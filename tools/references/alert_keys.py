@@ -1,6 +1,6 @@
 """The meanings of the JSON keys of `alert ls` and `alert status`."""
 
-from meshswarm.cli.alerts import rows
+from meshswarm.cli import alerts
 from meshswarm.model.alert import AlertKind
 from tools.references.source import keys_of
 
@@ -10,7 +10,7 @@ SECTIONS = (
     (
         "Receiver of alerts",
         "`alert ls`",
-        keys_of(rows.receiver_row),
+        keys_of(alerts.receiver_row),
         {
             "kind": "`webhook`, `command` or `heartbeat`",
             "target": "The webhook's scheme and host, or the command's program",
@@ -22,7 +22,7 @@ SECTIONS = (
     (
         "Alert",
         "`alert status`",
-        keys_of(rows.alert_row),
+        keys_of(alerts.alert_row),
         {
             "name": "`KIND/SUBJECT`",
             "kind": f"{_KINDS}, `hold` for a restored cluster that sends nothing, "

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 from typer.main import get_command
 
 from meshswarm.cli.contexts.connection import connect
-from meshswarm.cli.help_groups import OTHER_NAMES
 from meshswarm.cli.main import app
 from meshswarm.cli.stacks.plan import CHANGES
+from meshswarm.cli.suggestions import OTHER_NAMES
 from meshswarm.cli.terminal.options import Options
 from meshswarm.errors import MeshswarmError
 

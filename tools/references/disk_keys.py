@@ -1,6 +1,6 @@
 """The meanings of the keys in the JSON of `volume` and `prune`."""
 
-from meshswarm.cli.disks.prune_plan import Finding
+from meshswarm.cli.disks.pruning import Finding
 from meshswarm.cli.disks.volume_copies import ClusterVolumes
 from meshswarm.cli.volumes.retained_data import retained_row
 from meshswarm.cli.volumes.standby import snapshot_row

@@ -5,28 +5,24 @@ from enum import Enum
 
 from attrs import frozen
 
-from meshswarm.actions.stacks.revision_changes import Difference
+from meshswarm.actions.stacks.changes import Difference
+from meshswarm.actions.stacks.dry_run import PlannedService, PlannedTask, StackPlan
 from meshswarm.actions.stacks.spec_changes import SpecChange
-from meshswarm.actions.stacks.stack_plan import PlannedService, PlannedTask, StackPlan
 from meshswarm.answers import ManagerMetrics, ManagerStatus, PeerProgress
-from meshswarm.cli.clients import commands as clients
-from meshswarm.cli.clients.credentials import credential_row
+from meshswarm.cli import clients, jobs, logs, networks, volume_transfers
+from meshswarm.cli.clients import credential_row
 from meshswarm.cli.cluster import commands as cluster
 from meshswarm.cli.cluster import join_tokens
 from meshswarm.cli.configs import config_and_secret
 from meshswarm.cli.contexts import commands as context
-from meshswarm.cli.images.commands import image_row
-from meshswarm.cli.jobs import rows as job_rows
-from meshswarm.cli.logs import stream as log_stream
-from meshswarm.cli.networks import commands as network_rows
-from meshswarm.cli.registries.commands import login_row
+from meshswarm.cli.images import image_row
+from meshswarm.cli.registries import login_row
 from meshswarm.cli.services import why
 from meshswarm.cli.simulate import output as simulate_output
 from meshswarm.cli.stacks.revisions import revision_row
-from meshswarm.cli.tasks import task_list, top_rows
+from meshswarm.cli.tasks import task_list, top
 from meshswarm.cli.tasks.port_forward import forward_row
 from meshswarm.cli.terminal import rows
-from meshswarm.cli.volume_transfers import commands as volume_move
 from meshswarm.forecast.forecast import ServiceForecast
 from meshswarm.forecast.imported_cluster import Assumptions
 from meshswarm.forecast.outage_log import TimelineEvent
@@ -275,7 +271,7 @@ SECTIONS = (
     Section(
         "Jobs",
         "`job ls` and `job inspect`, which also has `spec` and `runs`",
-        keys_of(job_rows.job_row),
+        keys_of(jobs.job_row),
         {
             "trigger": "Its cron expression, or `manual`",
             "timezone": "Time zone of the schedule",
@@ -299,7 +295,7 @@ SECTIONS = (
     Section(
         "Runs of a job",
         "`job history`, and `runs` of `job inspect`",
-        keys_of(job_rows.history_row),
+        keys_of(jobs.history_row),
         {
             "name": "Name of the run, `JOB-NUMBER`",
             "number": "Number of the run",
@@ -330,11 +326,13 @@ SECTIONS = (
     Section("Revisions of a stack", "`stack history`", keys_of(revision_row), stack_keys.REVISION),
     Section("Differences", "`stack diff`", fields_of(Difference), stack_keys.DIFFERENCE),
     Section("Logins", "`registry ls`", keys_of(login_row), registry_keys.LOGIN),
-    Section("Moves", "`volume moves`", keys_of(volume_move.transfer_row), transfer_keys.TRANSFER),
+    Section(
+        "Moves", "`volume moves`", keys_of(volume_transfers.transfer_row), transfer_keys.TRANSFER
+    ),
     Section("Single results", "the command that each key names", RESULT, RESULT),
     Section("Forwarded ports", "`port-forward`, one object a line", keys_of(forward_row), FORWARD),
     Section("Images", "`image ls`", keys_of(image_row), image_keys.IMAGE),
-    Section("Networks", "`network ls`", keys_of(network_rows.network_row), network_keys.NETWORK),
+    Section("Networks", "`network ls`", keys_of(networks.network_row), network_keys.NETWORK),
     Section(
         "Endpoints", "`endpoints` of a service", fields_of(EndpointReport), network_keys.ENDPOINT
     ),
@@ -354,7 +352,7 @@ SECTIONS = (
     Section(
         "Log lines",
         "`logs`, `service logs`, `stack logs`, `job logs`, one object a line",
-        keys_of(log_stream._Printer._print),
+        keys_of(logs._Printer._print),
         {
             "task": "Id of the task",
             "stream": "`stdout` or `stderr`",
@@ -380,7 +378,7 @@ SECTIONS = (
         "`nodes`, `services` and `tasks` of `top`",
         dict.fromkeys(
             key
-            for function in (top_rows._node_row, top_rows._service_row, top_rows._task_row)
+            for function in (top._node_row, top._service_row, top._task_row)
             for key in keys_of(function)
         ),
         {

@@ -3,20 +3,20 @@
 from attrs import frozen
 
 from meshswarm.actions.stacks import sops
-from meshswarm.agent.network.netserver import resolver, tcp, udp
+from meshswarm.agent.network.netserver import forwarding, resolver
 from meshswarm.agent.runtimes import interface
 from meshswarm.agent.runtimes.docker import runtime
-from meshswarm.agent.runtimes.process import free_ports
-from meshswarm.agent.serving import pipe_server
+from meshswarm.agent.runtimes.process import host_calls
+from meshswarm.agent.serving import requests
 from meshswarm.agent.volumes.data import MAX_STREAMS
-from meshswarm.api import connections, exchange, git_hooks, tcp_port
+from meshswarm.api import connections, exchange, git_hooks
 from meshswarm.api.connections import MAX_HEAD_BYTES
-from meshswarm.api.dashboard import children, deploy, live, log_search, terminal
+from meshswarm.api.dashboard import children, deploy, live, pages, terminal
 from meshswarm.api.dashboard import logs as page_logs
 from meshswarm.api.dashboard.lists.page import MAX_ROWS
-from meshswarm.api.docker import bodies, filters, logs
-from meshswarm.api.docker.specs import templates
-from meshswarm.cluster.clients.http_tunnels import MAX_TUNNELS
+from meshswarm.api.docker import bodies, endpoint, logs
+from meshswarm.api.docker.specs import container_reading
+from meshswarm.cluster.clients.http_access import MAX_TUNNELS
 from meshswarm.cluster.outbound.children import MAX_MEMORY_BYTES
 from meshswarm.compose.convert import dependencies, ports, project_files
 from meshswarm.compose.convert import stack as convert
@@ -24,36 +24,26 @@ from meshswarm.compose.source import assembly, yaml_source
 from meshswarm.control.services.idle_slots import HISTORY
 from meshswarm.entry.labels import MAX_LABEL, MAX_LABELS
 from meshswarm.entry.rules import MAX_RULE
-from meshswarm.features.autoscale.leader.fan_out import MAX_QUESTIONS, ROUND_S
-from meshswarm.features.backup.decide.daily import KEPT_DAILY
+from meshswarm.features.autoscale.leader.sources import MAX_QUESTIONS, ROUND_S
+from meshswarm.features.backup.decide.orders import KEPT_DAILY
 from meshswarm.features.backup.decide.snapshots import MANY_SUPERSEDED
 from meshswarm.features.entry.agent import holds
-from meshswarm.features.entry.agent.second_pass import HOLD_S
+from meshswarm.features.entry.agent.document import HOLD_S
 from meshswarm.features.git.decide.addresses import MAX_BRANCH, MAX_URL
 from meshswarm.features.git.leader import children as git_children
-from meshswarm.features.git.program import bounded, clone, tree
-from meshswarm.features.git.program.keys import SCAN_S
-from meshswarm.features.images.agent.image_transfers import MAX_TRANSFERS as MAX_IMAGE_TRANSFERS
-from meshswarm.features.images.agent.pulled import UNUSED_DAYS
+from meshswarm.features.git.program import bounded, clone
+from meshswarm.features.git.program.clone import SCAN_S
+from meshswarm.features.images.agent.image_transfer import MAX_TRANSFERS as MAX_IMAGE_TRANSFERS
+from meshswarm.features.images.agent.service import UNUSED_DAYS
 from meshswarm.features.pools.decide.provider_answers import Verb
 from meshswarm.features.pools.decide.steps import DRAIN_MS, MAX_COMING
 from meshswarm.features.pools.leader import keeper as provider
-from meshswarm.features.vitals.week import MAX_SUBJECTS
+from meshswarm.features.vitals.leader import MAX_SUBJECTS
 from meshswarm.features.volume_backups.leader import MAX_AT_ONCE
-from meshswarm.formats import file_templates
-from meshswarm.model import (
-    addresses,
-    alert,
-    autoscale,
-    kept_logs,
-    last_words,
-    node,
-    registry,
-    task_load,
-)
+from meshswarm.formats import placeholders
+from meshswarm.model import alert, autoscale, kept_logs, network, node, registry
 from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
-from meshswarm.model.git import MAX_TEXT, MAX_WARNINGS
-from meshswarm.model.git_messages import MAX_CA_BYTES, MAX_TOKEN_BYTES
+from meshswarm.model.git import MAX_CA_BYTES, MAX_TEXT, MAX_TOKEN_BYTES, MAX_WARNINGS
 from meshswarm.model.node_pool import MAX_POOL_EVENTS, MAX_POOL_NODES
 from meshswarm.model.standby import MAX_COPIES
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
@@ -64,7 +54,6 @@ from meshswarm.store.handlers import (
     configs,
     credentials,
     docker_objects,
-    docker_swarm,
     entry,
     files,
     images,
@@ -72,7 +61,6 @@ from meshswarm.store.handlers import (
     members,
     placements,
     pools,
-    registries,
     stack_revisions,
 )
 from meshswarm.store.handlers import services as users
@@ -154,12 +142,12 @@ LIMITS = {
         ),
         Limit(
             "Failed tasks whose last lines are kept",
-            f"{last_words.MAX_OF_CLUSTER}; {last_words.MAX_OF_SERVICE} of one service",
+            f"{kept_logs.MAX_OF_CLUSTER}; {kept_logs.MAX_OF_SERVICE} of one service",
             "The oldest is dropped",
         ),
         Limit(
             "Kept lines of a failed task",
-            f"{last_words.MAX_LINES}, within {_size(last_words.MAX_BYTES)}",
+            f"{kept_logs.MAX_LINES}, within {_size(kept_logs.MAX_BYTES)}",
             "The oldest is dropped",
         ),
         Limit(
@@ -179,7 +167,7 @@ LIMITS = {
         Limit("Size of a secret", f"{_number(files.MAX_SECRET_BYTES)} bytes", REFUSED),
         Limit(
             "Size of a filled-in template",
-            f"{_number(file_templates.MAX_FILLED_BYTES)} bytes",
+            f"{_number(placeholders.MAX_FILLED_BYTES)} bytes",
             "The task fails",
         ),
         Limit("Configs and secrets of a service", _number(files.MAX_FILES), REFUSED),
@@ -198,35 +186,35 @@ LIMITS = {
     "Networks across hosts": (
         Limit(
             "Nodes in the overlay",
-            _number(addresses.MAX_WIRED_NODES),
+            _number(network.MAX_WIRED_NODES),
             "The networks of further nodes stay within their hosts",
         ),
         Limit(
             "Networks, with the default `[network] pool`",
-            _number(len(addresses.network_numbers(addresses.DEFAULT_POOL))),
+            _number(len(network.network_numbers(network.DEFAULT_POOL))),
             "Further networks stay within each host",
         ),
         Limit(
             "Virtual addresses of a network",
-            _number(addresses.MAX_ADDRESSED_SERVICES),
+            _number(network.MAX_ADDRESSED_SERVICES),
             "The names of further services lead to their tasks, as with `dnsrr`",
         ),
         Limit(
             "Tasks of a network",
-            _number(addresses.MAX_ADDRESSED_TASKS),
+            _number(network.MAX_ADDRESSED_TASKS),
             "Further tasks get no address in it, and do not reach the others",
         ),
     ),
     "Registries": (
         Limit("Days that an unneeded pulled image stays", str(UNUSED_DAYS), "The node removes it"),
-        Limit("Logins", _number(registries.MAX_LOGINS), "Further ones are refused"),
-        Limit("Bytes of a login", _number(registries.MAX_LOGIN_BYTES), "The login is refused"),
+        Limit("Logins", _number(credentials.MAX_LOGINS), "Further ones are refused"),
+        Limit("Bytes of a login", _number(credentials.MAX_LOGIN_BYTES), "The login is refused"),
         Limit("Time to resolve a tag", f"{registry.ASK_S:g} s", "The deploy warns and goes on"),
     ),
     "Measures for autoscaling": (
-        Limit("Time for a command or query", f"{task_load.NUMBER_S:g} s", NO_MEASURE),
-        Limit("Characters of a command, URL or query", _number(task_load.MAX_QUESTION), FAULT),
-        Limit("Answer to a query", _size(task_load.MAX_ANSWER_BYTES), NO_MEASURE),
+        Limit("Time for a command or query", f"{autoscale.NUMBER_S:g} s", NO_MEASURE),
+        Limit("Characters of a command, URL or query", _number(autoscale.MAX_QUESTION), FAULT),
+        Limit("Answer to a query", _size(autoscale.MAX_ANSWER_BYTES), NO_MEASURE),
         Limit("Nodes, commands or queries asked at once", _number(MAX_QUESTIONS), "Others wait"),
         Limit("Time to ask all of them", f"{ROUND_S:g} s", NO_MEASURE),
     ),
@@ -332,7 +320,7 @@ LIMITS = {
         ),
         Limit(
             "A search in logs",
-            f"{log_search.TAIL:,} lines of each task; {page_logs.KEPT_LINES} matches",
+            f"{pages.TAIL:,} lines of each task; {page_logs.KEPT_LINES} matches",
             "The last lines are read, and the last matches are shown",
         ),
         Limit(
@@ -355,10 +343,12 @@ LIMITS = {
         ),
         Limit(
             "Connections to a manager's port",
-            f"{tcp_port.MAX_CONNECTIONS:,}; {tcp_port.MAX_FROM_ONE_HOST} from one host",
+            f"{connections.MAX_CONNECTIONS:,}; {connections.MAX_FROM_ONE_HOST} from one host",
             "Status 503; 429. A TLS handshake fails",
         ),
-        Limit("Connections to a manager's socket", _number(tcp_port.MAX_CONNECTIONS), "Status 503"),
+        Limit(
+            "Connections to a manager's socket", _number(connections.MAX_CONNECTIONS), "Status 503"
+        ),
         Limit(
             "Connections of one client through `dashboard`",
             _number(MAX_TUNNELS),
@@ -366,16 +356,16 @@ LIMITS = {
         ),
         Limit(
             "New connections on the port",
-            f"{1 / tcp_port.ACCEPT_PAUSE_S:.0f} a second",
+            f"{1 / connections.ACCEPT_PAUSE_S:.0f} a second",
             "Further ones wait",
         ),
         Limit(
             "TLS handshakes at the same time",
-            f"{tcp_port.MAX_HANDSHAKES}; {tcp_port.MAX_HANDSHAKES_OF_ONE_HOST} of one host",
+            f"{connections.MAX_HANDSHAKES}; {connections.MAX_HANDSHAKES_OF_ONE_HOST} of one host",
             "Further ones wait",
         ),
         Limit(
-            "Time for a TLS handshake", f"{tcp_port.HANDSHAKE_S:g} s", "The connection is closed"
+            "Time for a TLS handshake", f"{connections.HANDSHAKE_S:g} s", "The connection is closed"
         ),
         Limit("Size of the head of a request", _size(MAX_HEAD_BYTES), "Status 400"),
         Limit("Time to send the head of a request", f"{connections.HEAD_S:g} s", "Status 408"),
@@ -389,20 +379,20 @@ LIMITS = {
         Limit("Values in such a request", _number(bodies.MAX_ITEMS), "Status 400"),
         Limit(
             "Template actions in one value of a service",
-            _number(templates.MAX_TEMPLATE_ACTIONS),
+            _number(container_reading.MAX_TEMPLATE_ACTIONS),
             "Status 400",
         ),
         Limit(
             "Characters in such an action, or in its result",
-            _number(templates.MAX_TEMPLATE_CHARACTERS),
+            _number(container_reading.MAX_TEMPLATE_CHARACTERS),
             "Status 400",
         ),
         Limit(
             "Characters in a swarm's settings, or in a node's labels",
-            _number(docker_swarm.MAX_SETTINGS_CHARACTERS),
+            _number(docker_objects.MAX_SETTINGS_CHARACTERS),
             "Status 400",
         ),
-        Limit("Values in `filters`", _number(filters.MAX_VALUES), "Status 400"),
+        Limit("Values in `filters`", _number(endpoint.MAX_VALUES), "Status 400"),
         Limit(
             "Networks from `docker network create`",
             _number(docker_objects.MAX_DECLARED_NETWORKS),
@@ -427,9 +417,9 @@ LIMITS = {
         Limit("Time of a download without progress", f"{bounded.STALL_S:g} s", UNREAD),
         Limit("Size of a download", _size(bounded.MAX_DOWNLOAD_BYTES), UNREAD),
         Limit("Memory of `git`", _size(bounded.MAX_MEMORY_BYTES), UNREAD),
-        Limit("Files of a commit", f"{tree.MAX_FILES:,}; {_size(tree.MAX_BYTES)}", UNREAD),
-        Limit("A path in it", f"{tree.MAX_DEPTH} levels; {_size(tree.MAX_PATH_BYTES)}", UNREAD),
-        Limit("The name of a file or folder in it", f"{tree.MAX_NAME_BYTES} bytes", UNREAD),
+        Limit("Files of a commit", f"{clone.MAX_FILES:,}; {_size(clone.MAX_BYTES)}", UNREAD),
+        Limit("A path in it", f"{clone.MAX_DEPTH} levels; {_size(clone.MAX_PATH_BYTES)}", UNREAD),
+        Limit("The name of a file or folder in it", f"{clone.MAX_NAME_BYTES} bytes", UNREAD),
         Limit("Time to write its files", f"{clone.LOCAL_S:g} s", UNREAD),
         Limit("Time to load its stacks", f"{git_children.READ.seconds} s", "The work is ended"),
         Limit("Time to build a stack", f"{git_children.DEPLOY.seconds:,} s", "The work is ended"),
@@ -459,12 +449,13 @@ LIMITS = {
         Limit("Length of a log line", _size(interface.MAX_LINE), "The line is cut into several"),
         Limit(
             "TCP connections that the netserver forwards",
-            f"{tcp.MAX_CONNECTIONS:,}; {tcp.MAX_CONNECTIONS * tcp.PORT_SHARE:,.0f} for one port",
+            f"{forwarding.MAX_CONNECTIONS:,}; "
+            f"{forwarding.MAX_CONNECTIONS * forwarding.PORT_SHARE:,.0f} for one port",
             "New connections are reset",
         ),
         Limit(
             "UDP senders that the netserver forwards",
-            _number(udp.MAX_FLOWS),
+            _number(forwarding.MAX_FLOWS),
             "The sender that was idle longest is forgotten",
         ),
         Limit(
@@ -472,10 +463,10 @@ LIMITS = {
             f"{resolver.MAX_PENDING:,}; {resolver.MAX_PENDING_OF_TASK:,} for one task",
             "The query gets SERVFAIL",
         ),
-        Limit("Ports for `port_variables`", _number(len(free_ports.PORTS)), "The task fails"),
+        Limit("Ports for `port_variables`", _number(len(host_calls.PORTS)), "The task fails"),
         Limit(
             "Commands of `exec` and `cp` at the same time",
-            _number(pipe_server.MAX_PIPES),
+            _number(requests.MAX_PIPES),
             "The command ends with exit code 7",
         ),
         Limit(

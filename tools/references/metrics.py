@@ -1,7 +1,6 @@
 """The reference of metrics: the table that `/metrics` is made of."""
 
-from meshswarm.api.metrics.metric import Metric
-from meshswarm.api.metrics.table import SECTIONS
+from meshswarm.api.metrics.table import SECTIONS, Metric
 
 
 def markdown() -> str:

@@ -12,11 +12,10 @@ from collections.abc import Callable
 from attrs import evolve, frozen
 
 from meshswarm.agent.task_record import Exit, HeldState
-from meshswarm.forecast.clock import EventLoop
+from meshswarm.forecast.clock import EventLoop, Violation, describe
 from meshswarm.forecast.hosts import Host
 from meshswarm.forecast.ideal import CommitTiming
 from meshswarm.forecast.trace import Listener
-from meshswarm.forecast.violation import Violation, describe
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.rollout import (
     FailureAction,

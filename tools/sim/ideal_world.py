@@ -15,10 +15,9 @@ from meshswarm.agent.task_record import Prepare
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.forecast.clock import Clock, EventLoop
 from meshswarm.forecast.disk import Disk
-from meshswarm.forecast.hosts import Host
+from meshswarm.forecast.hosts import EPOCH_MS, Host
 from meshswarm.forecast.ideal import CommitTiming, IdealManagers
 from meshswarm.forecast.ideal_agent import DirectAgent, Verb
-from meshswarm.forecast.shape import EPOCH_MS
 from meshswarm.forecast.trace import Listener, Trace
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.node import NodeRole, NodeState

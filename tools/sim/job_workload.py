@@ -3,9 +3,10 @@
 import random
 
 from meshswarm.forecast.hosts import WORK
-from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.job import Concurrency, JobSpec, MissedFires, Schedule
 from meshswarm.model.service import (
+    Condition,
+    Dependency,
     Mode,
     RestartCondition,
     RestartPolicy,

@@ -9,15 +9,14 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
-from meshswarm.cluster.journal.disk import JournalDisk
-from meshswarm.cluster.journal.files import JournalWrite
+from meshswarm.cluster.journal.files import JournalDisk, JournalWrite
 from meshswarm.cluster.journal.journal import Journal
 from meshswarm.cluster.journal.recovery import Damage, Recovered
 from meshswarm.cluster.snapshots.files import SnapshotName, Stored, write_snapshot
 from meshswarm.errors import Corrupt, Unavailable
 from meshswarm.forecast.clock import EventLoop, settle
 from meshswarm.forecast.disk import Adopt, Disk, Drop, Note, Write
-from meshswarm.formats.encryption.data_keys import DataKey, KeyRing
+from meshswarm.formats.encryption.key_file import DataKey, KeyRing
 from meshswarm.ids import ClusterId, Index
 from meshswarm.raft.types import ConfState, Entry, SnapshotMeta
 

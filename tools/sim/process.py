@@ -7,10 +7,9 @@ from functools import partial
 
 from attrs import frozen
 
-from meshswarm.agent.agent import Agent
+from meshswarm.agent.agent import Agent, Surroundings
 from meshswarm.agent.carry_out import StepRunner
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
-from meshswarm.agent.surroundings import Surroundings
 from meshswarm.agent.task_record import Failure, Held, Step, Stop, TaskRecord
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.state_hash import RollingHash
@@ -20,10 +19,9 @@ from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.cluster.snapshots.files import read_slices
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.forecast.clock import EventLoop, Work
-from meshswarm.forecast.hosts import Host
+from meshswarm.forecast.hosts import ELECTION_TICKS, HEARTBEAT_MS, PROPOSAL_MS, Host, Shape
 from meshswarm.forecast.ideal import CheckedDecide
 from meshswarm.forecast.ideal_agent import SimCalls, SimRuntime
-from meshswarm.forecast.shape import ELECTION_TICKS, HEARTBEAT_MS, PROPOSAL_MS, Shape
 from meshswarm.forecast.trace import Trace
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.keys import KeyPair

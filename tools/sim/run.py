@@ -5,10 +5,10 @@ import random
 
 from attrs import frozen
 
-from meshswarm.forecast import shape
-from meshswarm.forecast.shape import ELECTION_MS, Shape
+from meshswarm.forecast import hosts
+from meshswarm.forecast.clock import Violation, describe
+from meshswarm.forecast.hosts import ELECTION_MS, Shape
 from meshswarm.forecast.trace import Listener
-from meshswarm.forecast.violation import Violation, describe
 from meshswarm.ids import NodeId
 from tools.sim.faults import drawing as faults
 from tools.sim.faults.drawing import Faults
@@ -67,7 +67,7 @@ def run(
     """
     rng = random.Random(f"{seed} {managers}")
     bare_by_chance = rng.random() < BARE_SHARE
-    drawn = shape.random_shape(
+    drawn = hosts.random_shape(
         rng, managers, is_bare=bare_by_chance if is_bare is None else is_bare
     )
     chosen = faults.random_kinds(rng, is_bare=drawn.is_bare)

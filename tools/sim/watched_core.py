@@ -8,7 +8,7 @@ from attrs import evolve, frozen
 
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.disk import Disk
-from meshswarm.forecast.shape import Shape
+from meshswarm.forecast.hosts import Shape
 from meshswarm.ids import Index, Term
 from meshswarm.raft.config import RaftConfig
 from meshswarm.raft.core import RaftCore

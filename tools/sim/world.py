@@ -10,12 +10,10 @@ from itertools import combinations
 from pathlib import Path
 
 from meshswarm.errors import Denied
-from meshswarm.forecast.clock import Clock, EventLoop
+from meshswarm.forecast.clock import Clock, EventLoop, Violation, describe
 from meshswarm.forecast.disk import Disk
-from meshswarm.forecast.hosts import Host
-from meshswarm.forecast.shape import TICK_MS, Shape
+from meshswarm.forecast.hosts import TICK_MS, Host, Shape
 from meshswarm.forecast.trace import Listener, Trace
-from meshswarm.forecast.violation import Violation, describe
 from meshswarm.ids import Index, NodeId
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import NodeRole, NodeState

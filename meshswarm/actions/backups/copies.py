@@ -4,12 +4,16 @@ import asyncio
 from collections.abc import Sequence
 from functools import partial
 
+from attrs import evolve, frozen
+
 from meshswarm.actions.backups import restoring
 from meshswarm.actions.events import Tell, ignore, warning
 from meshswarm.actions.services.names import in_project
-from meshswarm.actions.standby.copies import REMOVE_S, ask_nodes
+from meshswarm.actions.standby import takeovers
+from meshswarm.actions.standby.takeovers import REMOVE_S, PlannedTakeover, ask_nodes
 from meshswarm.client import Client
-from meshswarm.errors import Invalid, NotFound
+from meshswarm.control.standby.prospects import last_retained, writes_since
+from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.backup.decide.copies import (
     Copy,
     all_copies,
@@ -21,9 +25,10 @@ from meshswarm.features.backup.decide.copies import (
 from meshswarm.features.backup.decide.uses import Choice
 from meshswarm.formats import codec
 from meshswarm.model import volume_backup
-from meshswarm.model.backup import Origin, OriginKind
+from meshswarm.model.backup import Origin, OriginKind, Restore
 from meshswarm.model.backup_messages import LIST_REPLACED, REMOVE_REPLACED, Replaced
 from meshswarm.model.service import RuntimeKind
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.standby_messages import (
     LIST_RETAINED,
     REMOVE_RETAINED,
@@ -33,7 +38,9 @@ from meshswarm.model.standby_messages import (
 )
 from meshswarm.model.volume_backup import KeptBackup
 from meshswarm.store.lookups.restored import awaits_restore
+from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.lookups.streams import has_pool
+from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.standby import DropSnapshot
 from meshswarm.store.view import Table, View
 
@@ -125,3 +132,63 @@ async def remove(client: Client, copy: Copy) -> None:
     else:
         for name in names:
             await call(REMOVE_REPLACED, codec.unstructure(Replaced(name=name, transfer=origin.key)))
+
+
+# --- failback -------------------------------------------------------------------------------------
+# Return to the data that a former primary has retained.
+#
+# A takeover needs the present primary to stop its tasks. If that one is lost too, the data comes
+# back by a restore.
+
+
+@frozen(kw_only=True)
+class PlannedRescue:
+    """The restores that replace the data of a lost primary with that of an earlier one."""
+
+    row: VolumeGroup
+    restores: Sequence[Restore]
+    loss: str
+
+
+async def plan_failback(client: Client, volume: str) -> PlannedTakeover | PlannedRescue:
+    """Return what a failback gives up. Raises `Conflict` if there is no data to return to."""
+    view = await client.read(*TABLES)
+    row = takeovers.volume_group_with(view, volume)
+    if (lost := last_retained(view, row)) is None:
+        return await takeovers.plan_return(client, volume)
+    known, prefix = await gathered(client, view), f"{row.id}.{lost.epoch}."
+    copy = next(
+        (copy for copy in known if copy.origin and copy.origin.key.startswith(prefix)), None
+    )
+    if copy is None:
+        said = f"{lost.source_name} no longer has its data of {row.title}, or does not answer"
+        raise Conflict(said, hint="meshswarm backup ls")
+    choice = evolve(choice_of(view, known, volume), copy=copy)
+    primary = name_of(view, row.primary)
+    loss = (
+        f"{row.title} starts from the data that {lost.source_name} has retained, which lacks "
+        f"{writes_since(lost)}; if {primary} returns, it retains them"
+    )
+    if not row.standbys:  # such a primary renews its own lease
+        loss += f"; {primary} may still serve if it is only cut off, so switch it off first"
+    elif doubt := doubt_of_fence(view, row):
+        loss += f"; {doubt} before you go on"
+    return PlannedRescue(row=row, restores=restoring.planned_for(view, choice), loss=loss)
+
+
+async def fail_back(
+    client: Client,
+    plan: PlannedTakeover | PlannedRescue,
+    *,
+    wait_s: float | None,
+    tell: Tell = ignore,
+) -> None:
+    """Carry out the plan. With `wait_s` None, return once the cluster has recorded it."""
+    if isinstance(plan, PlannedTakeover):
+        await takeovers.take_over(client, plan, wait_s=wait_s, tell=tell)
+    elif wait_s is None:
+        await restoring.begin(client, plan.restores)
+        tell(takeovers.accepted(plan.row, "taking over"))
+    else:
+        await restoring.restore(client, plan.restores, timeout_s=wait_s, tell=tell)
+        tell(takeovers.accepted(plan.row, "taken over"))

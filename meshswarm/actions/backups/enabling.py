@@ -9,14 +9,14 @@ from attrs import evolve
 from meshswarm.actions.events import Tell, ignore, info, warning
 from meshswarm.client import Client
 from meshswarm.errors import NOTHING_CHANGED, Conflict, Invalid, MeshswarmError, Unavailable
-from meshswarm.features.backup.calls import ordered
 from meshswarm.features.backup.decide.addresses import kind_of, shown
+from meshswarm.features.backup.repository import ordered
 from meshswarm.formats import codec, cron
 from meshswarm.model.backup import SEALED_REPOSITORY, BackupPlan
 from meshswarm.model.backup_messages import CHECK, OPEN, Credentials, Opened, OpenOrder, Repository
 from meshswarm.model.node import Node, NodeRole
 from meshswarm.store.lookups.backups import TABLES, find_plan, is_held, plan_of
-from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.topics.backups import EndHold, PutBackupPlan
 from meshswarm.store.view import View
 

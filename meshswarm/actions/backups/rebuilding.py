@@ -16,7 +16,7 @@ from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, WaitTimedOut
 from meshswarm.features.backup.decide.addresses import shown
-from meshswarm.features.backup.decide.rebuild import missing_images, needless_nodes, plan_rebuild
+from meshswarm.features.backup.decide.restores import missing_images, needless_nodes, plan_rebuild
 from meshswarm.features.backup.decide.snapshots import newest_state
 from meshswarm.features.backup.repository import STATE_FILE, identify, snapshots
 from meshswarm.features.backup.restic import Restic, pieces_of

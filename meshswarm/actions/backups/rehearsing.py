@@ -13,7 +13,7 @@ from meshswarm.actions.files import put
 from meshswarm.actions.stacks.changes import completed
 from meshswarm.actions.stacks.contents import has_content
 from meshswarm.actions.standby.snapshots import is_release, keep
-from meshswarm.actions.waiting.crash_output import last_lines
+from meshswarm.actions.waiting.wait import last_lines
 from meshswarm.client import Client
 from meshswarm.compose.convert.files import Content
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable

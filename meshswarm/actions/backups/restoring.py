@@ -15,8 +15,8 @@ from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.features.backup.decide import restores
-from meshswarm.features.backup.decide.architectures import foreign_arch
 from meshswarm.features.backup.decide.copies import all_copies, sources_named
+from meshswarm.features.backup.decide.snapshots import foreign_arch
 from meshswarm.features.backup.decide.uses import Choice, plan_swaps
 from meshswarm.formats.wording import listed, size, utc_time
 from meshswarm.model.backup import OriginKind, Part, Restore, RestorePhase

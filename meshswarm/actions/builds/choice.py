@@ -4,9 +4,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from attrs import evolve
 
-from meshswarm.actions.builds.context import dockerfile_of
+from meshswarm.actions.builds.context import dockerfile_of, sources_of
 from meshswarm.actions.builds.order import in_order
-from meshswarm.actions.builds.sources import sources_of
 from meshswarm.actions.events import Tell, info, note, warning
 from meshswarm.actions.stacks.selection import builds_for
 from meshswarm.agent.runtimes.bounded_threads import Calls

@@ -2,8 +2,10 @@
 
 from collections.abc import Collection, Iterable, Sequence
 
+from attrs import evolve
+
 from meshswarm.actions.checks.colocation import warn_of_apart
-from meshswarm.actions.checks.effect import volume_warnings
+from meshswarm.actions.checks.effect import effect_of, volume_warnings
 from meshswarm.actions.checks.network_warnings import (
     far_apart,
     in_one_line,
@@ -13,17 +15,24 @@ from meshswarm.actions.checks.network_warnings import (
     resolver_warnings,
 )
 from meshswarm.actions.events import Tell, note, warn, warning
+from meshswarm.client import Client
 from meshswarm.control.standby.candidates import takers_of
-from meshswarm.control.standby.capacity import lack_after_loss, lack_everywhere
+from meshswarm.control.standby.prospects import lack_after_loss, lack_everywhere
+from meshswarm.ids import Index
 from meshswarm.model.network import Port
 from meshswarm.model.service import ServiceSpec
+from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Reason, Task
-from meshswarm.reports.explain.warnings import warnings_of
+from meshswarm.pacing.wall_clock import now_ms
+from meshswarm.reports.explain.replicas import warnings_of
 from meshswarm.reports.wording import node_name
+from meshswarm.store.apply import apply_command
+from meshswarm.store.commands import PutStack
 from meshswarm.store.lookups.ports import private_ports
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.standby import sorted_groups, takes_capacity
 from meshswarm.store.view import View
+lazy from meshswarm.forecast.forecast import Question, forecast_with_view
 
 MAX_WARNINGS = 3
 """The most warnings about networks that are reported for each kind."""
@@ -136,3 +145,34 @@ def _warn_of_first(found: Sequence[str], others: str, tell: Tell) -> None:
     warn(tell, found[:MAX_WARNINGS])
     if len(found) > MAX_WARNINGS:
         tell(warning(f"{len(found) - MAX_WARNINGS} more {others}"))
+
+
+# --- crowding -------------------------------------------------------------------------------------
+# Warn before a deploy takes the capacity that other services or their standbys need.
+
+MOST_REPLICAS = 1_000
+"""In a larger cluster the forecast takes seconds, so only `plan` makes it."""
+
+
+async def warn_of_crowding(client: Client, before: View, stack: StackSpec, tell: Tell) -> None:
+    """Warn of the tasks that the stack will preempt, and of the standbys that it will fill."""
+    if not _may_crowd(before, stack):
+        return
+    view, put = await client.read(), PutStack(spec=stack)
+    trial = apply_command(evolve(view, index=Index(view.index + 1)), put)
+    if trial.outcome.error is None:  # otherwise the deploy reports the refusal
+        _, foreseen = forecast_with_view(view, Question(commands=(put,)), now_ms())
+        warn_of_displaced(view, foreseen, tell=tell)
+        warn_of_full_standbys(view, foreseen, tell=tell)
+
+
+def _may_crowd(view: View, stack: StackSpec) -> bool:
+    """Return whether tasks with needs will start in a small cluster with standbys or priorities."""
+    started = effect_of(view, stack.services, stack.name).started
+    specs = {
+        x.name: x for x in (*(service.spec for service in view.services.values()), *stack.services)
+    }
+    has_ranks = len({spec.priority for spec in specs.values()}) > 1
+    is_small = sum(spec.replicas for spec in specs.values()) <= MOST_REPLICAS
+    has_needs = any(takes_capacity(spec.task) for spec in started)
+    return has_needs and is_small and (has_ranks or bool(view.volume_sets))

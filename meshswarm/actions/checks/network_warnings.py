@@ -11,14 +11,12 @@ from itertools import combinations
 from attrs import frozen
 
 from meshswarm.formats.wording import listed
-from meshswarm.model.addresses import MAX_ADDRESSED_TASKS
-from meshswarm.model.network import is_ndots
+from meshswarm.model.network import MAX_ADDRESSED_TASKS, is_ndots
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.task import Task
-from meshswarm.reports.overlay import Overlay, users_by_network
-from meshswarm.reports.ports import port_troubles
-from meshswarm.store.lookups.networks import Users
+from meshswarm.reports.overlay import Overlay, port_troubles, users_by_network
+from meshswarm.store.lookups.ports import Users
 from meshswarm.store.view import View
 
 MOST_NODES = 5

@@ -35,7 +35,7 @@ from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.volume import LostNode, MountKind
-from meshswarm.reports.explain.standby_joins import divisions
+from meshswarm.reports.explain.standby import divisions
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MAX_VOLUMES
 from meshswarm.store.handlers.volumes import bound_by

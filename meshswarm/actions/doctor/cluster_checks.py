@@ -16,8 +16,7 @@ from meshswarm.reports.explain.standby import copies_in_lines
 from meshswarm.reports.overlay import Overlay
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.managers import THIS_MACHINE, manager_clocks
-from meshswarm.reports.problems.measures import ClockReading, Measures
-from meshswarm.reports.problems.problem import Problem
+from meshswarm.reports.problems.problem import ClockReading, Measures, Problem
 from meshswarm.reports.problems.setup import releases_of
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import sorted_groups

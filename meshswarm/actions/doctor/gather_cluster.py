@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from attrs import Factory, frozen
 
 from meshswarm import __version__
-from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.answers import Answer, leader_of
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.node import Node, NodeState
@@ -15,7 +15,7 @@ from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.problems import listing
-from meshswarm.reports.problems.measures import START, ClockReading
+from meshswarm.reports.problems.problem import START, ClockReading
 from meshswarm.store.view import Table, View
 lazy from meshswarm.client import Client
 

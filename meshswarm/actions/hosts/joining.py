@@ -8,7 +8,8 @@ from ipaddress import IPv4Address
 from attrs import evolve, frozen
 
 from meshswarm.actions.events import info
-from meshswarm.actions.hosts import checks, steps
+from meshswarm.actions.hosts import health as checks
+from meshswarm.actions.hosts import steps
 from meshswarm.actions.hosts.health import ClusterHealth, health_of, until_working
 from meshswarm.actions.hosts.host import Ask, Host, HostsJob, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import CREATING, PORT, PROGRAM, SETTINGS
@@ -18,11 +19,11 @@ from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.errors import Invalid
 from meshswarm.formats.wording import count
 from meshswarm.mesh.peers import Peer, PeerRole, check_address
-from meshswarm.model.addresses import DEFAULT_POOL
 from meshswarm.model.member import MemberRole
+from meshswarm.model.network import DEFAULT_POOL
 from meshswarm.model.node import NodeRole
 from meshswarm.settings import PeerRow
-from meshswarm.store.lookups.networks import pool_of
+from meshswarm.store.lookups.ports import pool_of
 from meshswarm.store.versions import too_old
 from meshswarm.store.view import Table
 

@@ -15,8 +15,7 @@ from meshswarm.control.rollouts.turns import policy_of
 from meshswarm.control.scheduling.filters import suits
 from meshswarm.control.standby.candidates import possible_copies
 from meshswarm.errors import Unavailable, WaitTimedOut
-from meshswarm.formats.plain_text import plain_line
-from meshswarm.formats.wording import listed
+from meshswarm.formats.wording import listed, plain_line
 from meshswarm.ids import NodeId
 from meshswarm.model.member import Member
 from meshswarm.model.node import Availability

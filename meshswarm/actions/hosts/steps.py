@@ -7,7 +7,13 @@ from shlex import join, quote
 from attrs import field, frozen
 
 from meshswarm.actions.hosts.bundles import Bundle, pinned
-from meshswarm.actions.hosts.facts import Facts
+from meshswarm.actions.hosts.facts import (
+    OF_WITNESS,
+    PROGRAMS,
+    WITH_OLD_RESTIC,
+    Facts,
+    docker_package,
+)
 from meshswarm.actions.hosts.layout import (
     BUNDLES,
     CREATING,
@@ -22,14 +28,8 @@ from meshswarm.actions.hosts.layout import (
     UNIT,
     unit_text,
 )
-from meshswarm.actions.hosts.packages import (
-    OF_WITNESS,
-    PROGRAMS,
-    WITH_OLD_RESTIC,
-    docker_package,
-)
 from meshswarm.features.backup.restic import OLDEST as OLDEST_RESTIC
-from meshswarm.model.addresses import DEFAULT_POOL
+from meshswarm.model.network import DEFAULT_POOL
 
 
 class Feed(Enum):

@@ -14,8 +14,17 @@ from meshswarm.formats import codec
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
-from meshswarm.model.image import Blob, Image, platform_of
-from meshswarm.model.image_messages import FETCH, PIECE_BYTES, PUT, Fetch, Progress, megabytes
+from meshswarm.model.image import (
+    FETCH,
+    PIECE_BYTES,
+    PUT,
+    Blob,
+    Fetch,
+    Image,
+    Progress,
+    megabytes,
+    platform_of,
+)
 from meshswarm.model.node import Availability, Node
 from meshswarm.store.lookups.images import KEEPERS, engine_nodes
 from meshswarm.store.view import View

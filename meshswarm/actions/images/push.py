@@ -21,8 +21,7 @@ from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
 from meshswarm.features.images.agent.saved_archive import SavedImage
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
-from meshswarm.model.image import Blob, Image, Manifest, short
-from meshswarm.model.image_messages import EXPORT, PIECE_BYTES
+from meshswarm.model.image import EXPORT, PIECE_BYTES, Blob, Image, Manifest, short
 from meshswarm.store.handlers.images import check_name
 from meshswarm.store.lookups.images import KEEPERS
 from meshswarm.store.topics.images import NameImage, PutImage

@@ -9,8 +9,8 @@ from meshswarm.model.service import Service
 from meshswarm.model.task import Task
 from meshswarm.reports.tasks import may_have_written
 from meshswarm.reports.wording import node_name
-from meshswarm.store.lookups.last_words import forgotten_tasks
 from meshswarm.store.lookups.names import may_be_chance, task_by_id
+from meshswarm.store.lookups.vitals import forgotten_tasks
 from meshswarm.store.view import View
 
 ID_LENGTH = 5

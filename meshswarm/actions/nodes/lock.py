@@ -9,7 +9,7 @@ from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError
 from meshswarm.formats.wording import listed
 from meshswarm.mesh.peers import Lane
-from meshswarm.store.topics.locks import UnlockCluster
+from meshswarm.store.topics.cluster import UnlockCluster
 
 FOLLOW_S = 20.0
 """How long to wait until all managers that answer have locked or unlocked their data."""

@@ -5,13 +5,14 @@ await client.propose(PutStack(spec=stack))
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from pathlib import Path
 
-from attrs import evolve
+from attrs import evolve, frozen
 
-from meshswarm.actions.registries import data_images, pins
-from meshswarm.actions.registries.data_images import KeptImage
+from meshswarm.actions.registries import pins
 from meshswarm.actions.registries.pins import Copies, Unpinned, Unresolved
+from meshswarm.actions.user_folders import notes_in, put_note, state_home
 from meshswarm.client import Client
 from meshswarm.control.scheduling.filters import suits
 from meshswarm.errors import MeshswarmError
@@ -33,8 +34,94 @@ from meshswarm.model.registry import (
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.store.lookups.registries import engine_nodes
+from meshswarm.model.volume import MountKind
+from meshswarm.store.lookups.images import asking_nodes
+from meshswarm.store.lookups.stack_revisions import revisions_of
+from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import Table, View
+
+# --- data images ----------------------------------------------------------------------------------
+# Keep the image of a service with data, since a newer one may convert that data.
+#
+# The whole tag is kept within the stack, so that a worker or migration never gets other code than
+# the service whose data it shares.
+
+DATA_IMAGE_TABLES = (
+    Table.NODES,
+    Table.SERVICES,
+    Table.IMAGES,
+    Table.HELD_VOLUMES,
+    Table.STACK_REVISIONS,
+)
+
+
+@frozen(kw_only=True)
+class KeptImage:
+    """A tag that has moved, which a deploy does not follow."""
+
+    image: str
+
+    def __str__(self) -> str:
+        return (
+            f"{self.image} has moved, but a service with data keeps its image; "
+            "to update it, run `meshswarm pull` and deploy again"
+        )
+
+
+def kept_digest(view: View, spec: ServiceSpec) -> str | None:
+    """Return the digest that data holds the spec's tag at, or the one pulled by this user since.
+
+    Return None if no data holds the tag, and "" if its service has run without a digest.
+    """
+    digest = _digest_with_data(view, spec)
+    return None if digest is None else notes_in(_record()).get(_key(view, spec, digest), digest)
+
+
+def note_pulls(view: View, specs: Iterable[ServiceSpec]) -> None:
+    """Let this user's next deploy run the digests of these specs. Raises `OSError`."""
+    for spec in specs:
+        if (digest := _digest_with_data(view, spec)) is not None and spec.task.image_digest:
+            put_note(_record(), _key(view, spec, digest), spec.task.image_digest)
+
+
+def _digest_with_data(view: View, spec: ServiceSpec) -> str | None:
+    stack, tag = spec.stack or "", familiar(spec.task.image or "")
+    held = [row for row in view.held_volumes.values() if places_of(row) or row.unnamed_of]
+    # Data outlasts its service, so the last revision and the last start of a database count too.
+    images = {
+        row.service: (row.database.image, row.database.image_digest)
+        for row in held
+        if row.database and row.service == spec.name
+    }
+    former = [service for row in revisions_of(view, stack)[-1:] for service in row.spec.services]
+    present = [row.spec for row in view.services_of(stack) if not row.spec.task.is_one_off]
+    images |= {x.name: (x.task.image or "", x.task.image_digest) for x in (*former, *present)}
+    digests = {
+        name: digest
+        for name, (image, digest) in images.items()
+        if familiar(image) == tag and digest not in view.images
+    }
+    with_data = {row.service for row in held}
+    with_data |= {x.name for x in present if x.task.image_digest and _writes_to_a_mount(x)}
+    holders = sorted(with_data & digests.keys())
+    return digests.get(spec.name, digests[holders[0]]) if holders else None
+
+
+def _writes_to_a_mount(spec: ServiceSpec) -> bool:
+    lasting = (MountKind.VOLUME, MountKind.BIND)
+    return any(mount.kind in lasting and not mount.read_only for mount in spec.task.mounts)
+
+
+def _key(view: View, spec: ServiceSpec, digest: str) -> str:
+    """Return the key of a pull. It holds in one cluster, until the service has another image."""
+    return f"{min(view.nodes, default='')} {spec.stack} {familiar(spec.task.image or '')} {digest}"
+
+
+def _record() -> Path:
+    return state_home() / "pulled-images.json"
+
+
+# --- resolving ------------------------------------------------------------------------------------
 
 TABLES = (Table.NODES, Table.SERVICES, Table.JOBS, Table.IMAGES)
 
@@ -71,20 +158,20 @@ async def resolve_digests(
     known = {spec.name: pins.known_digest(view, spec, resolve) for spec in specs}
     digests = {name: digest or "" for name, digest in known.items()}
     left = [spec for spec in specs if known[spec.name] is None]
-    survey = _Survey(client, engine_nodes(view), left)
+    survey = _Survey(client, asking_nodes(view), left)
     await survey.ask_engines()
     copies = {spec.name: () if is_forced else survey.copies_of(spec) for spec in left}
     left = [spec for spec in left if not pins.is_of_hosts(view, spec, copies[spec.name])]
     answers = await survey.ask_registries(left)
     keeps = resolve is not Resolve.ALWAYS and bool(left)
-    tables = [*data_images.TABLES] if keeps else []
+    tables = [*DATA_IMAGE_TABLES] if keeps else []
     tables += [Table.TASKS] if any(pins.runs_unpinned(view, spec) for spec in left) else []
     if tables:
         view = await client.read(*dict.fromkeys((*TABLES, *tables)))
     warnings: list[Remark] = []
     for spec in left:
         answer = answers[_tag(spec)]
-        kept = data_images.kept_digest(view, spec) if keeps else None
+        kept = kept_digest(view, spec) if keeps else None
         if kept == "":
             kept = pins.newest_pulled(copies[spec.name])
         if kept and answer.verdict is AnswerKind.ACCEPTED and answer.digest != kept:

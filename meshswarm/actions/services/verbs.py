@@ -9,7 +9,7 @@ from functools import partial
 
 from attrs import evolve
 
-from meshswarm.actions.checks import before, empty_volumes
+from meshswarm.actions.checks import before, effect
 from meshswarm.actions.checks.databases import upgraded_for_good
 from meshswarm.actions.checks.git import refuse_removal
 from meshswarm.actions.checks.network_specs import as_known, fitted
@@ -181,7 +181,7 @@ async def rollback(
     record = Recorder(tell)
     line = f"meshswarm service rollback {name}{f' --to {to}' if to else ''}"
     emptiness = await emptiness_of_rollback(client, name, to)
-    empty_volumes.check_consent(emptiness, line, record, is_allowed=with_empty_volumes)
+    effect.check_consent(emptiness, line, record, is_allowed=with_empty_volumes)
     if secrets := await secrets_of_rollback(client, name, to):
         if not with_secrets:
             hint = f"nothing was changed; unless the old content has leaked: {line} --yes"
@@ -214,10 +214,12 @@ async def secrets_of_rollback(client: Client, name: str, to: int | None) -> tupl
 
 async def emptiness_of_rollback(client: Client, name: str, to: int | None) -> str:
     """Return the sentence about the volumes that the service would find empty; "" without any."""
-    view = await client.read(*dict.fromkeys((*TABLES, *HISTORY, Table.JOBS, *empty_volumes.TABLES)))
+    view = await client.read(
+        *dict.fromkeys((*TABLES, *HISTORY, Table.JOBS, *effect.EMPTY_VOLUME_TABLES))
+    )
     spec = view.find_service(name, to_act=True).spec
     target = task_after(view, _going_back(name, to, view))
-    return empty_volumes.empty_volumes(view, [evolve(spec, task=target)] if target else [])
+    return effect.empty_volumes(view, [evolve(spec, task=target)] if target else [])
 
 
 def _going_back(name: str, to: int | None, view: View) -> RollBackService:

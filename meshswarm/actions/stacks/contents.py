@@ -5,15 +5,23 @@ from collections.abc import Sequence
 
 from meshswarm.actions.events import Tell, ignore, info, warning
 from meshswarm.actions.files import put, row_of
-from meshswarm.actions.stacks.project_files import in_words
+from meshswarm.actions.stacks.project import in_words
 from meshswarm.client import Client
 from meshswarm.compose.convert.files import Content
 from meshswarm.compose.convert.project_files import has_same_files, is_same_seed
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, Denied
 from meshswarm.ids import Version
-from meshswarm.model.config import OWNER_LABEL, Config
-from meshswarm.model.file import FileForm, FileKind, FileUse, KeptFile, Secret, pin_key
+from meshswarm.model.file import (
+    OWNER_LABEL,
+    Config,
+    FileForm,
+    FileKind,
+    FileUse,
+    KeptFile,
+    Secret,
+    pin_key,
+)
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.store.commands import Command, PutConfig, PutSecret, PutSecretsKey
 from meshswarm.store.view import Table, View

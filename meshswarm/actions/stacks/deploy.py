@@ -6,8 +6,12 @@ from contextlib import suppress
 from attrs import Factory, evolve, frozen
 
 from meshswarm.actions.builds.choice import chosen_builds
-from meshswarm.actions.checks.after import warn_of_names, warn_of_ports, warn_of_running
-from meshswarm.actions.checks.crowding import warn_of_crowding
+from meshswarm.actions.checks.after import (
+    warn_of_crowding,
+    warn_of_names,
+    warn_of_ports,
+    warn_of_running,
+)
 from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.checks.routes import confirm_routes, released, untested
 from meshswarm.actions.checks.standby import tell_of_protection
@@ -23,7 +27,7 @@ from meshswarm.actions.events import (
     note,
     warn,
 )
-from meshswarm.actions.registries import data_images
+from meshswarm.actions.registries import resolving
 from meshswarm.actions.registries.deploying import resolved_stack, take_logins, tell_of_digests
 from meshswarm.actions.registries.pins import present_digest, with_digests
 from meshswarm.actions.stacks import revisions
@@ -35,7 +39,7 @@ from meshswarm.actions.stacks.changes import (
     secret_changes,
 )
 from meshswarm.actions.stacks.contents import put_files
-from meshswarm.actions.stacks.deployed_files import check_project, note_project
+from meshswarm.actions.stacks.folder import check_project, note_project
 from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.folder_volumes import new_volumes, nodes_running_on, whereabouts
 from meshswarm.actions.stacks.prefetch import fetch_images, prefetch_images
@@ -65,8 +69,7 @@ from meshswarm.store.commands import ScaleService
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.backups.rehearsing import rehearse
-lazy from meshswarm.actions.builds.deploying import build_and_push
-lazy from meshswarm.actions.builds.node_choice import BUILDER_TABLES, choose_builder
+lazy from meshswarm.actions.builds.deploying import BUILDER_TABLES, build_and_push, choose_builder
 
 
 @frozen(kw_only=True)
@@ -397,7 +400,7 @@ async def pull(
     ready = await fetch_images(client, stack.name, list(specs_of(stack)), timeout_s, tell)
     fetched = [spec for spec in specs_of(stack) if spec.name in ready]
     try:
-        data_images.note_pulls(await client.read(*data_images.TABLES), fetched)
+        resolving.note_pulls(await client.read(*resolving.DATA_IMAGE_TABLES), fetched)
     except OSError as error:
         raise MeshswarmError(
             f"cannot note the pulled images for the next deploy: {error}",

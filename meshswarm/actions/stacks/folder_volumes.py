@@ -8,7 +8,7 @@ from collections.abc import Collection, Container, Iterable, Iterator
 from attrs import evolve
 
 from meshswarm.compose.convert.project_files import Writable, name_of
-from meshswarm.compose.convert.shared_folders import (
+from meshswarm.compose.convert.shared_namespaces import (
     kept_apart,
     replaced,
     with_services,

@@ -30,9 +30,9 @@ from meshswarm.actions.stacks.same_images import Comparer
 from meshswarm.actions.stacks.selection import builds_for, part_of, scaled
 from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.actions.standby.protection import settled, with_declared
-from meshswarm.actions.volumes.sights import sights_of
+from meshswarm.actions.volumes.survey import sights_of
 from meshswarm.client import Client
-from meshswarm.compose.convert.shared_folders import with_services
+from meshswarm.compose.convert.shared_namespaces import with_services
 from meshswarm.compose.load import Loaded
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable, first_of
@@ -55,8 +55,7 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.commands import PutStack
 from meshswarm.store.lookups.standby import groups_by_volume
-from meshswarm.store.lookups.volume_backups import holders
-from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volume_transfers import holders, name_of
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view import Table, View
 

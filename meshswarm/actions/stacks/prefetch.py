@@ -34,8 +34,7 @@ from meshswarm.model.registry import (
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.task import TaskState
-from meshswarm.store.lookups.images import users_of
-from meshswarm.store.lookups.registries import engine_nodes
+from meshswarm.store.lookups.images import asking_nodes, users_of
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.topics.images import PutImage
 from meshswarm.store.view import Table, View
@@ -227,7 +226,7 @@ async def refuse_missing_images(client: Client, view: View, specs: Sequence[Serv
 
 def searches_for(view: View, specs: Sequence[ServiceSpec]) -> list[Search]:
     """Return whom to ask for each image. Services with the same image and nodes share a search."""
-    able = {node.id: node for node in engine_nodes(view)}
+    able = {node.id: node for node in asking_nodes(view)}
     found: dict[object, Search] = {}
     for spec in specs:
         service = view.service_named(spec.name)

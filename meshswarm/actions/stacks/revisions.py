@@ -12,9 +12,8 @@ from meshswarm.actions.checks.before import check_rights
 from meshswarm.actions.checks.databases import upgraded_for_good
 from meshswarm.actions.events import Tell, info, note, warning
 from meshswarm.actions.stacks.prepare import Choices
-from meshswarm.actions.waiting.crash_output import last_lines
 from meshswarm.actions.waiting.slots import OUTDATED, WaitGoal, progress, slot_name
-from meshswarm.actions.waiting.wait import TABLES, RolloutFailed, causes_in, wait
+from meshswarm.actions.waiting.wait import TABLES, RolloutFailed, causes_in, last_lines, wait
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import (

@@ -18,7 +18,7 @@ from meshswarm.model.node import Node
 from meshswarm.model.registry import Prefetch, images_needed
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
-from meshswarm.store.lookups.registries import engine_nodes
+from meshswarm.store.lookups.images import asking_nodes
 from meshswarm.store.view import View
 
 
@@ -34,7 +34,7 @@ class Comparer:
 
     async def content(self, node: Node, spec: ServiceSpec, digest: str, *, pulls: bool) -> str:
         """Return the hash of the service's image with this digest on the node; "" if unknown."""
-        if node not in engine_nodes(self.view):
+        if node not in asking_nodes(self.view):
             return ""
         policy = "missing" if pulls and self.may_pull else "never"
         needed = evolve(images_needed(spec.task)[0], digest=digest, pull_policy=policy)
@@ -48,7 +48,7 @@ class Comparer:
         service = self.view.service_named(spec.name)
         tasks = self.view.tasks_of(service.id) if service else ()
         used = [task.node_id for task in sorted(tasks, key=lambda x: not x.is_live)]
-        suited, able = suited_nodes(self.view, spec, used), engine_nodes(self.view)
+        suited, able = suited_nodes(self.view, spec, used), asking_nodes(self.view)
         chosen: dict[str, Node] = {}
         for node in sorted(suited, key=lambda x: (x not in able, [*used, x.id].index(x.id))):
             chosen.setdefault(node.description.arch, node)

@@ -12,7 +12,7 @@ from meshswarm.compose.project import Project
 from meshswarm.compose.source.assembly import Read
 from meshswarm.errors import Invalid, Unavailable
 from meshswarm.formats import sops_files
-lazy from meshswarm.formats.age_keys import recipient_of, seed_of
+lazy from meshswarm.formats.sops_files import recipient_of, seed_of
 
 MAX_FILES = 200
 """The largest number of SOPS files that are opened for one stack."""

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from attrs import evolve
 
-from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.answers import Answer
 from meshswarm.client import Client
 from meshswarm.pacing.wall_clock import now_ms

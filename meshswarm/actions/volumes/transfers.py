@@ -25,15 +25,16 @@ from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.standby_prospects import check_restore
-from meshswarm.store.lookups.volume_backups import holders, node_with
 from meshswarm.store.lookups.volume_transfers import (
+    holders,
     name_of,
+    node_with,
     tasks_using,
     title_of,
     transfer_using,
     unfinished,
 )
-from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
+from meshswarm.store.topics.volumes import BeginTransfer, CancelTransfer
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import Table, View
 

@@ -17,13 +17,12 @@ from typing import Any
 from attrs import asdict
 
 from meshswarm.agent.fence.interface import Leased
-from meshswarm.agent.fence.kernel import KernelFence
-from meshswarm.agent.fence.start_fence import StartFence
+from meshswarm.agent.fence.kernel import KernelFence, StartFence
 from meshswarm.agent.fence.watchdog import Order
 from meshswarm.agent.network import programs
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.network.netserver_client import SCOPED, start_apart
-from meshswarm.agent.network.nftables import Nftables
+from meshswarm.agent.network.programs import Nftables
 from meshswarm.agent.runtimes.process.runtime import root_of
 from meshswarm.agent.runtimes.process.task_dir import TaskDir
 from meshswarm.agent.runtimes.procfs import boot_id, boot_ms, signal_number

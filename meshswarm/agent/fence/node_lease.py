@@ -12,7 +12,7 @@ from meshswarm.agent.fence.renewals import Renewals
 from meshswarm.agent.lease import Lease
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Runtime
-from meshswarm.agent.saved.last_contact import ContactFile
+from meshswarm.agent.saved.state_file import ContactFile
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.task_record import TaskRecord
 from meshswarm.agent.volumes.standby import is_given_up

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 
 from meshswarm.agent.network import programs
-from meshswarm.agent.network.nftables import Nftables
+from meshswarm.agent.network.programs import Nftables
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.procfs import Mark
 

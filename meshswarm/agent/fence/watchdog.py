@@ -20,12 +20,11 @@ from typing import Any
 from attrs import Factory, define, evolve, fields_dict, frozen
 
 from meshswarm.agent.fence import processes
-from meshswarm.agent.fence.kernel import KernelFence
-from meshswarm.agent.fence.start_fence import StartFence
-from meshswarm.agent.network.nftables import Nftables
+from meshswarm.agent.fence.kernel import KernelFence, StartFence
+from meshswarm.agent.network.programs import Nftables
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.procfs import Mark, boot_ms
-from meshswarm.formats.log_file import stderr_handler
+from meshswarm.formats.durable_file import stderr_handler
 
 log = logging.getLogger(__name__)
 

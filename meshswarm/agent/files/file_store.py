@@ -26,8 +26,8 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.runtimes.process import launch_spec
 from meshswarm.errors import MeshswarmError
-from meshswarm.formats import codec, file_templates, placeholders
-from meshswarm.formats.file_templates import BadTemplate, Lookup
+from meshswarm.formats import codec, placeholders
+from meshswarm.formats.placeholders import BadTemplate, Lookup
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.file import FOLDERS, FileForm, FileKind, FileUse
 from meshswarm.model.service import RuntimeKind, TaskSpec
@@ -239,7 +239,9 @@ def filled_contents(assignment: Assignment, contents: Sequence[bytes], node: str
     found = []
     for use, content in files:
         try:
-            found.append(file_templates.filled(content, value_of) if use.is_template else content)
+            found.append(
+                placeholders.filled_template(content, value_of) if use.is_template else content
+            )
         except (BadTemplate, placeholders.UnknownPlaceholder) as error:
             message = f"{use.kind.value} {use.source}: {error}"
             raise RuntimeFailure(Reason.MOUNT_FAILED, message) from error

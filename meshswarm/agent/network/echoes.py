@@ -12,10 +12,9 @@ from contextlib import suppress
 
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId
-from meshswarm.model.addresses import node_address
+from meshswarm.model.network import node_address
 from meshswarm.network.devices import TUNNEL_PORT, VXLAN_PORT, WIRE, wire_mtu
-from meshswarm.network.link_health import LinkHealth
-from meshswarm.network.outlook import Outlook
+from meshswarm.network.outlook import LinkHealth, Outlook
 
 WAIT_S = 0.7
 MISSES = 3

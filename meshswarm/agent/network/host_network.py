@@ -14,7 +14,7 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.agent.network import links, programs
+from meshswarm.agent.network import kernel, programs
 from meshswarm.agent.network.containers import Container
 from meshswarm.agent.network.kernel import Kernel
 from meshswarm.agent.network.netserver_client import Netserver
@@ -26,10 +26,9 @@ from meshswarm.ids import TaskId
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import Wire, about_closed_port
 from meshswarm.network import open_requests
-from meshswarm.network.dead_ends import closed, passed_on
 from meshswarm.network.devices import WIRE
 from meshswarm.network.endpoints import TaskEndpoint
-from meshswarm.network.ingress import Ingress, PortKey, dialing_of, ingresses_of
+from meshswarm.network.ingress import Ingress, PortKey, closed, dialing_of, ingresses_of, passed_on
 from meshswarm.network.outlook import Inside, Outlook
 from meshswarm.network.served import Asker, Served
 from meshswarm.network.zones import askers_of, copy_of, own_names_of, zones_of
@@ -165,7 +164,7 @@ class HostNetwork:
             if self._held is not None:  # the kernel need not wait for the netserver
                 self._publish(outlook)
             self._kernel.reset_connections(outlook)
-        elif self._survey.owns_host and (self._kernel.problems or WIRE in links.present()):
+        elif self._survey.owns_host and (self._kernel.problems or WIRE in kernel.present()):
             self._kernel.clear()
         served = Served(
             zones=zones_of(outlook),

@@ -16,9 +16,14 @@ from pathlib import Path
 
 from meshswarm import __version__
 from meshswarm.agent.init_system import is_stopped_for_good
-from meshswarm.agent.network.netserver import messages
-from meshswarm.agent.network.netserver.directory import Directory
-from meshswarm.agent.network.netserver.messages import Taken
+from meshswarm.agent.network.netserver.directory import (
+    Directory,
+    Taken,
+    decode_taken,
+    encode_served,
+    receive,
+    send,
+)
 from meshswarm.formats import codec
 from meshswarm.network.served import DNS_PORT, Served
 
@@ -90,7 +95,7 @@ class Netserver:
             if await asyncio.to_thread(self._directory.running_release) != __version__:
                 return None
             self._is_adopted = True
-        request = b"" if served is None else await asyncio.to_thread(messages.encode_served, served)
+        request = b"" if served is None else await asyncio.to_thread(encode_served, served)
         reason = ""
         for _ in range(2):  # a timeout may also mean that this process was paused
             try:
@@ -106,7 +111,7 @@ class Netserver:
         retry_at_s, message = self._failure
         if time.monotonic() < retry_at_s:
             raise OSError(errno.ECHILD, message)
-        request = await asyncio.to_thread(messages.encode_served, served)
+        request = await asyncio.to_thread(encode_served, served)
         ours, theirs = socket.socketpair()
         try:
             with ours:
@@ -175,8 +180,8 @@ def start_apart(
 
 async def _call(connection: socket.socket, request: bytes, timeout_s: float) -> Taken:
     async with asyncio.timeout(timeout_s):
-        await messages.send(connection, request)
-        return messages.decode_taken(await messages.receive(connection))
+        await send(connection, request)
+        return decode_taken(await receive(connection))
 
 
 def _environment() -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 from attrs import frozen
 
-from meshswarm.model.addresses import DEFAULT_POOL
+from meshswarm.model.network import DEFAULT_POOL
 
 
 @frozen(kw_only=True)

@@ -14,14 +14,14 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.agent.network import links, programs
-from meshswarm.agent.network.nftables import Nftables
+from meshswarm.agent.network import kernel, programs
+from meshswarm.agent.network.programs import Nftables
 from meshswarm.agent.network.settings import NetworkSettings
 from meshswarm.formats.durable_file import replace_file
 from meshswarm.ids import NodeId
 from meshswarm.model.network import Wire
 from meshswarm.network import devices, rules
-from meshswarm.network.host_routes import overlap
+from meshswarm.network.devices import overlap
 from meshswarm.network.ingress import LOOPBACK
 
 log = logging.getLogger(__name__)
@@ -102,7 +102,7 @@ class Survey:
             return "its engine is remote or rootless: set `agent.docker_host` to the host's own"
         if not all(map(programs.find, ("ip", "bridge"))):
             return "iproute2 is not installed: `apt install iproute2`"
-        if devices.WIRE in links.present():  # an earlier process has passed the trials
+        if devices.WIRE in kernel.present():  # an earlier process has passed the trials
             return ""
         return programs.inside(None, _missing_in_kernel) or self._overlap()
 
@@ -125,7 +125,7 @@ class Survey:
         """Return the public WireGuard key, and create it if needed; empty without WireGuard."""
         if not (self._settings.wireguard and programs.find("wg")):
             return ""
-        if self._tunnel not in links.present() and not programs.inside(None, _has_wireguard):
+        if self._tunnel not in kernel.present() and not programs.inside(None, _has_wireguard):
             return ""
         if not self._key_file.exists():
             _save(self._key_file, programs.run("wg", "genkey"))

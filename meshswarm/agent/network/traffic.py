@@ -42,8 +42,7 @@ from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.network.attachment import attached
 from meshswarm.network.devices import VXLAN_PORT
 from meshswarm.network.endpoints import Standing, TaskEndpoint, chosen
-from meshswarm.network.link_health import symptoms_of
-from meshswarm.network.outlook import Outlook
+from meshswarm.network.outlook import Outlook, symptoms_of
 from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
 from meshswarm.network.trial import HOLD_S, Tried
 from meshswarm.pacing.waiting import wait_at_most

@@ -6,6 +6,7 @@ prepared task, start a running one, stop an ended one or remove a missing one do
 """
 
 import asyncio
+import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import Literal, Protocol
@@ -14,6 +15,7 @@ from attrs import evolve, frozen
 
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.errors import MeshswarmError
+from meshswarm.formats.text_codes import GONE_FROM
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.node_condition import NodeCondition
 from meshswarm.model.pipe import PipeRequest, WindowSize
@@ -309,3 +311,23 @@ class Runtime(Protocol):
 def killed_by(number: int) -> Exit:
     """Return the exit of a process that was ended by this signal, as engines report it."""
     return Exit(code=128 + number)
+
+
+# --- data failures --------------------------------------------------------------------------------
+# Failures with a task's data that only a person can mend. The task waits instead of failing.
+
+
+class DataGone(RuntimeFailure):
+    """Raised if a volume or path that has held a task's data is no longer on this node."""
+
+    def __init__(self, name: str, node_name: str, remedy: str) -> None:
+        forget = shlex.join(("meshswarm", "volume", "forget", name, "--node", node_name))
+        super().__init__(
+            Reason.MOUNT_FAILED,
+            f"it waits for its data{GONE_FROM.format(name=name)} node {node_name}. {remedy}; "
+            f"or start without that data: `{forget}`",
+        )
+
+
+class DataInUse(RuntimeFailure):
+    """Raised if a program outside the cluster writes to a task's data."""

@@ -1,8 +1,4 @@
-"""Save an agent's assignments and statuses for its next process.
-
-The file only saves time: the runtimes and the managers know the truth. So it is not synced to disk,
-and a damaged file is ignored.
-"""
+"""Save what an agent's next process needs: assignments, statuses, epoch and last contact."""
 
 import logging
 import threading
@@ -11,16 +7,25 @@ from pathlib import Path
 
 from attrs import Factory, frozen
 
-from meshswarm.agent.saved.state_keys import StateKeys
+from meshswarm.agent.runtimes import procfs
+from meshswarm.agent.runtimes.procfs import boot_id
+from meshswarm.agent.saved.state_keys import StateKeys, write_atomically
 from meshswarm.agent.task_record import Records, TaskRecord
-from meshswarm.errors import Corrupt
+from meshswarm.errors import Corrupt, Unavailable
 from meshswarm.formats import codec
+from meshswarm.formats.durable_file import replace_file
 from meshswarm.ids import ClusterId, NodeId, TaskId
 from meshswarm.model.task import TaskStatus
-from meshswarm.pacing.thread_pace import unhurried
+from meshswarm.pacing.waiting import unhurried
 from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
+
+# --- state file -----------------------------------------------------------------------------------
+# Save an agent's assignments and statuses for its next process.
+#
+# The file only saves time: the runtimes and the managers know the truth. So it is not synced to
+# disk, and a damaged file is ignored.
 
 AT_ONCE = 100
 """This number of records is encoded without a pause."""
@@ -132,3 +137,78 @@ def _encoded(
         assignment_bytes = known.assignment_bytes
     status_bytes = codec.dumps(task_id) + codec.encode(status)
     return _Encoded(assignment, assignment_bytes, status, status_bytes)
+
+
+# --- epoch file -----------------------------------------------------------------------------------
+# Remember the latest recovery of the cluster, so that the node obeys no outdated manager.
+#
+# Managers number the epochs of a cluster: 0, and a larger number after each recovery from a lost
+# quorum. Managers of an earlier epoch have an outdated state. If several of them return together,
+# they may even form a quorum.
+
+
+class EpochFile:
+    """The file `epoch` in the agent's data directory."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._latest = self._load()
+
+    def check(self, epoch: int, manager: str) -> None:
+        """Remember the epoch of this manager, durably.
+
+        :raises Unavailable: if it is earlier than one that another manager has named.
+        """
+        if epoch < self._latest:
+            raise Unavailable(f"{manager} has the state from before the cluster was recovered")
+        if epoch > self._latest:
+            self._latest = epoch
+            self._save()
+
+    def _load(self) -> int:
+        try:
+            return int(self._path.read_text("ascii"))
+        except FileNotFoundError:
+            return 0
+        except (OSError, ValueError) as error:
+            log.warning("cannot read which recovery was the latest: %s", error)
+            return 0
+
+    def _save(self) -> None:
+        try:
+            self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            replace_file(self._path, f"{self._latest}\n".encode())
+        except OSError as error:  # this process still knows it
+            log.warning("cannot note the latest recovery for the next start: %s", error)
+
+
+# --- last contact ---------------------------------------------------------------------------------
+# Note the agent's last contact with a manager in a file, by a clock that survives its restart.
+#
+# Only the agent's next process on the same boot can use the note. When the host stops, so do its
+# tasks.
+
+boot_ms = procfs.boot_ms
+
+
+class ContactFile:
+    """The file `contact` in the agent's data directory: the id of the boot, and the time."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._saved_ms: int | None = None
+
+    def load(self) -> int | None:
+        """Return the last contact of an earlier process; None if there was none on this boot."""
+        try:
+            boot, _, instant = self._path.read_text().strip().partition(" ")
+            return int(instant) if boot == boot_id() else None
+        except OSError, ValueError:
+            return None
+
+    def save(self, contact_ms: int) -> None:
+        """Note the last contact; raise OSError if that fails."""
+        if contact_ms != self._saved_ms:
+            self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            write_atomically(self._path, f"{boot_id()} {contact_ms}\n".encode())
+            self._saved_ms = contact_ms

@@ -15,8 +15,15 @@ from pathlib import Path
 
 from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.errors import Corrupt, Denied
-from meshswarm.formats.encryption.data_keys import NO_KEYS, SECRET_BYTES, DataKey, KeyRing
-from meshswarm.formats.encryption.key_file import KeyFile, read_record, wrapping_key
+from meshswarm.formats.encryption.key_file import (
+    NO_KEYS,
+    SECRET_BYTES,
+    DataKey,
+    KeyFile,
+    KeyRing,
+    read_record,
+    wrapping_key,
+)
 from meshswarm.pacing.wall_clock import now_ms
 
 log = logging.getLogger(__name__)

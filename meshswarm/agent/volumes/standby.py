@@ -5,7 +5,7 @@ from typing import Protocol
 
 from meshswarm.agent.task_record import TaskRecord
 from meshswarm.model.service import TaskSpec
-from meshswarm.store.group_assignments import GroupAssignment
+from meshswarm.store.assignments import GroupAssignment
 
 CheckStart = Callable[[Mapping[str, TaskSpec], Collection[str]], Awaitable[str]]
 """Returns which of these services could not start on this node once these volumes are here, and

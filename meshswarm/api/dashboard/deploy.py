@@ -12,13 +12,12 @@ from starlette.routing import Route
 
 from meshswarm.actions.events import Level, Notice
 from meshswarm.api.access import caller_of
-from meshswarm.api.dashboard import chart
+from meshswarm.api.dashboard import what_if
 from meshswarm.api.dashboard.buttons import command
 from meshswarm.api.dashboard.children import DEPLOY, PLAN, run_child
 from meshswarm.api.dashboard.models.words import counted
-from meshswarm.api.dashboard.posts import Push, Pushing, fields_of
 from meshswarm.api.dashboard.rendering import page, render, with_error_page
-from meshswarm.api.dashboard.stream import pieces_event
+from meshswarm.api.dashboard.stream import Push, Pushing, fields_of, pieces_event
 from meshswarm.api.exchange import backend_of
 from meshswarm.errors import Denied, MeshswarmError
 from meshswarm.formats.wording import listed
@@ -121,20 +120,20 @@ def _drawn(plan: Mapping[str, Any]) -> dict[str, object]:
         for action in ACTIONS
     }
     parts = _changes(services)
-    harm = chart.harm(forecast) if forecast else ""
+    harm = what_if.harm_of(forecast) if forecast else ""
     served = {row["service"] for row in forecast["rows"] if row["served"]} if forecast else set()
     steady = [name for name in names["change"] if name in served]
-    fine = f"{chart.named(steady, 'serves', 'serve')} throughout." if steady and not harm else ""
+    fine = f"{what_if.named(steady, 'serves', 'serve')} throughout." if steady and not harm else ""
     removed = names["remove"]
     return {
         "stack": plan["stack"],
         "services": services[:MAX_ROWS],
         "more_services": max(0, len(services) - MAX_ROWS),
         "said": (f"This {listed(parts)}. {harm}" if parts else "", fine),
-        "label": f"Deploy, and remove {chart.named(removed, '', '')}" if removed else "Deploy",
+        "label": f"Deploy, and remove {what_if.named(removed, '', '')}" if removed else "Deploy",
         "removed": removed,
         "command": command("deploy", "compose.yml", "--name", plan["stack"]),
-        "chart": chart.chart_of(forecast) if forecast and forecast["rows"] else None,
+        "chart": what_if.chart_of(forecast) if forecast and forecast["rows"] else None,
     }
 
 

@@ -12,8 +12,8 @@ from itertools import islice
 
 from meshswarm.actions.logs.order import REMOVED, gap_text, kept_lines, why_unreadable
 from meshswarm.answers import TaskLines
-from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.stream import SHARE_OF_TURN
+from meshswarm.api.exchange import LOCAL_ADMIN, Backend
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.ids import TaskId
 from meshswarm.model.task import Task, TaskState
@@ -22,7 +22,7 @@ from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.explain.slots import silent_node
 from meshswarm.reports.tasks import may_have_written
 from meshswarm.reports.wording import node_name
-from meshswarm.store.lookups.last_words import forgotten_tasks
+from meshswarm.store.lookups.vitals import forgotten_tasks
 from meshswarm.store.view import View
 
 MAX_TASKS = 12

@@ -11,10 +11,10 @@ from starlette.types import Scope
 
 from meshswarm.actions.events import Level, Notice
 from meshswarm.api.access import caller_of
-from meshswarm.api.dashboard import deploy, log_search, pages, terminal, what_if
+from meshswarm.api.dashboard import deploy, pages, terminal, what_if
 from meshswarm.api.dashboard.children import COMMAND, run_child
-from meshswarm.api.dashboard.posts import fields_of
 from meshswarm.api.dashboard.rendering import HEADERS
+from meshswarm.api.dashboard.stream import fields_of
 from meshswarm.api.dashboard.verbs import VERBS
 from meshswarm.api.exchange import backend_of
 from meshswarm.errors import NotFound
@@ -56,7 +56,7 @@ class _Files(StaticFiles):
 
 ROUTES = (
     *pages.ROUTES,
-    *log_search.ROUTES,
+    *pages.SEARCH_ROUTES,
     Route("/ui/do/{verb}", _do, methods=["POST"]),
     *what_if.ROUTES,
     *deploy.ROUTES,

@@ -1,4 +1,4 @@
-"""List the buttons with their equivalent commands. `children.buttons` has their actions."""
+"""List the buttons with their equivalent commands. `children.dashboard` has their actions."""
 
 import re
 from collections.abc import Mapping

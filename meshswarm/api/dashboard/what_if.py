@@ -1,20 +1,21 @@
 """The page "What if": `meshswarm simulate` for a host that dies or is drained."""
 
+from collections.abc import Mapping, Sequence
+from itertools import count, pairwise
 from typing import Any
 
+from attrs import frozen
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
 from meshswarm.api.access import caller_of
-from meshswarm.api.dashboard import chart
 from meshswarm.api.dashboard.children import WHAT_IF, run_child
-from meshswarm.api.dashboard.posts import Push, Pushing, fields_of
 from meshswarm.api.dashboard.rendering import page, render, with_error_page
-from meshswarm.api.dashboard.stream import pieces_event
+from meshswarm.api.dashboard.stream import Push, Pushing, fields_of, pieces_event
 from meshswarm.api.exchange import backend_of
 from meshswarm.errors import Invalid, MeshswarmError
-from meshswarm.formats.wording import span
+from meshswarm.formats.wording import listed, span
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.store.view import View
 
@@ -75,10 +76,10 @@ async def _answer(request: Request) -> Response:
         async def take(kind: str, outcome: Any) -> None:
             if kind == "say":
                 return
-            verdicts[outcome["node"]] = chart.verdict(outcome)
+            verdicts[outcome["node"]] = verdict(outcome)
             pieces = [rail("…")]
             if kind == "forecast":
-                drawn, said = chart.chart_of(outcome), _sentence(outcome)
+                drawn, said = chart_of(outcome), _sentence(outcome)
                 pieces.append(answer(outcome=outcome, chart=drawn, said=said))
             await push(pieces_event(pieces))
 
@@ -92,9 +93,9 @@ async def _answer(request: Request) -> Response:
     return Pushing(work)
 
 
-def _sentence(outcome: chart.Outcome) -> tuple[str, str]:
+def _sentence(outcome: Outcome) -> tuple[str, str]:
     """Return what matters, and what is fine."""
-    harm = chart.harm(outcome)
+    harm = harm_of(outcome)
     if not outcome["has_quorum"]:
         return (
             f"The managers lose their majority. {harm}",
@@ -109,3 +110,118 @@ ROUTES = (
     Route("/ui/what-if", with_error_page(_page)),
     Route("/ui/what-if", _answer, methods=["POST"]),
 )
+
+
+# --- chart ----------------------------------------------------------------------------------------
+# Say and draw a forecast, as `children/dashboard.py` reports it. Pure.
+
+Outcome = Mapping[str, Any]
+
+MAX_NAMED = 2
+"""A sentence counts the services if there are more."""
+
+MAX_NOTES = 3
+MAX_TICKS = 5
+
+
+@frozen(kw_only=True)
+class Row:
+    """One slot. A bar is its kind, with its left edge and its width in percent."""
+
+    slot: str
+    tone: str
+    moves: str
+    bars: tuple[tuple[str, float, float], ...]
+    outage: str
+
+
+@frozen(kw_only=True)
+class Chart:
+    """The rows on a common axis of time. A tick is its place in percent, and its label."""
+
+    rows: tuple[Row, ...]
+    ticks: tuple[tuple[float, str], ...]
+    notes: tuple[tuple[str, str], ...]
+    """Slots that stay down, each with its reason."""
+    more_rows: int
+    untouched: int
+    standby: tuple[tuple[str, str], ...] = ()
+    """Services, each with the fate of its volume group."""
+
+
+def named(names: Sequence[str], one: str, many: str) -> str:
+    """Return the services with their verb: `a is`, `a and b are`, `3 services are`."""
+    subject = " and ".join(names) if len(names) <= MAX_NAMED else f"{len(names)} services"
+    return f"{subject} {one if len(names) == 1 else many}".rstrip()
+
+
+def harm_of(outcome: Outcome) -> str:
+    """Return which services suffer and how, as a sentence; empty if none does."""
+    out, away, short = outcome["out"], outcome["away"], outcome["short"]
+    parts = [named(out, "stays down", "stay down")] if out else []
+    if away:
+        parts.append(
+            f"{named(list(away), 'is away for', 'are away for up to')} {span(max(away.values()))}"
+        )
+    if short:
+        parts.append(named(short, "stays short", "stay short"))
+    return f"{listed(parts, ', and ')}." if parts else ""
+
+
+def verdict(outcome: Outcome) -> tuple[str, str]:
+    """Return the tone of the worst effect, and that effect in a few words."""
+    out, away, short = (len(outcome[key]) for key in ("out", "away", "short"))
+    if not outcome["has_quorum"]:
+        return "down", "no majority"
+    if out:
+        return "down", f"{out} {'stays' if out == 1 else 'stay'} down"
+    if short:
+        return "warn", f"{short} {'stays' if short == 1 else 'stay'} short"
+    if away:
+        return "warn", f"{away} away for {span(max(outcome['away'].values()))}"
+    return "ok", "no outage"
+
+
+def chart_of(outcome: Outcome) -> Chart:
+    """Return the chart. Its axis ends a little after the last change."""
+    rows = outcome["rows"]
+    down_ms = outcome.get("down_ms", 0)
+    end_ms = 1.2 * max(1_000, down_ms, *(row["spans"][-1][0] for row in rows))
+    steps = (base * 10**power for power in count(2) for base in (1, 2, 5))
+    step_ms = next(step for step in steps if end_ms / step <= MAX_TICKS)
+    labels = {at_ms: span(at_ms) for at_ms in range(0, int(0.92 * end_ms), step_ms)}
+    if down_ms and outcome["has_quorum"]:
+        labels = {at: text for at, text in labels.items() if abs(at - down_ms) > end_ms / 7}
+        labels[down_ms] = f"{span(down_ms)}: counts as down"
+    reasons = {row["service"]: (row["slot"], row["reason"]) for row in rows if row["reason"]}
+    return Chart(
+        rows=tuple(_row(row, outcome, end_ms) for row in rows),
+        ticks=tuple((round(100 * at / end_ms, 2), text) for at, text in sorted(labels.items())),
+        notes=tuple(reasons.values())[:MAX_NOTES],
+        standby=tuple(outcome.get("standby", ())),
+        more_rows=outcome["more_rows"],
+        untouched=outcome["untouched"],
+    )
+
+
+def _row(row: Mapping[str, Any], outcome: Outcome, end_ms: float) -> Row:
+    service, spans = row["service"], [*row["spans"], (end_ms, "")]
+    tone, outage = "ok", "none"
+    if service in outcome["out"]:
+        tone, outage = "down", "stays down"
+    elif row["reason"]:
+        tone, outage = "warn", "stays short"
+    elif service in outcome["away"]:
+        tone, outage = "down", span(outcome["away"][service])
+    moves = "nowhere" if row["reason"] else "ends"
+    return Row(
+        slot=row["slot"],
+        tone=tone,
+        moves=f"to {row['node']}" if row["node"] else moves,
+        bars=tuple(
+            (kind, round(100 * begin / end_ms, 2), round(100 * (end - begin) / end_ms, 2))
+            for (begin, kind), (end, _) in pairwise(spans)
+            if kind != "unwanted"
+        ),
+        outage=outage,
+    )

@@ -1,22 +1,27 @@
-"""Read JSON bodies by the rules of Go's decoder, which Docker's clients rely on.
-
-Keys match without regard to case, and `null` is the same as a missing key. The result is what
-Docker would write again: keys in their own spelling, and no empty text, list or map, 0 or false.
-
-A shape is `str`, `int`, `float` or `bool`, a `range` of integers, a tuple of the allowed words, a
-dict with the shape of each field, a list with the shape of its items, `MapOf` or `Kept`.
-"""
+"""Read JSON bodies and write answers by the rules on which Docker's clients rely."""
 
 import json
 import math
-from collections.abc import Mapping
+import time
+from collections.abc import AsyncIterator, Iterable, Mapping
+from functools import lru_cache
 from typing import Any
 
 from attrs import frozen
-from starlette.requests import Request
+from starlette.requests import HTTPConnection, Request
+from starlette.responses import Response, StreamingResponse
 
-from meshswarm.api.exchange import MAX_BODY_BYTES, body_of
+from meshswarm.api.exchange import MAX_BODY_BYTES, backend_of, body_of
 from meshswarm.errors import Invalid
+
+# --- bodies ---------------------------------------------------------------------------------------
+# Read JSON bodies by the rules of Go's decoder, which Docker's clients rely on.
+#
+# Keys match without regard to case, and `null` is the same as a missing key. The result is what
+# Docker would write again: keys in their own spelling, and no empty text, list or map, 0 or false.
+#
+# A shape is `str`, `int`, `float` or `bool`, a `range` of integers, a tuple of the allowed words, a
+# dict with the shape of each field, a list with the shape of its items, `MapOf` or `Kept`.
 
 Json = dict[str, Any]
 
@@ -147,3 +152,65 @@ def _wrong(path: str, expected: str) -> Invalid:
 def unknown_fields(paths: list[str]) -> list[str]:
     """Return the warning for these fields. Like Docker, we accept a request that has them."""
     return [f"unknown fields have no effect: {', '.join(paths[:20])}"] if paths else []
+
+
+# --- replies --------------------------------------------------------------------------------------
+# Write answers in Docker's formats: times, durations, the head of an object, and long lists.
+
+SLICE_S = 0.004
+"""How long a list is written before the manager's other work gets a turn."""
+
+encoded = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
+
+
+def time_text(at_ms: int) -> str:
+    """Return the instant in RFC 3339, with nine decimals."""
+    return f"{_second_text(at_ms // 1_000)}.{at_ms % 1_000:03}000000Z"
+
+
+@lru_cache(maxsize=4_096)
+def _second_text(at_s: int) -> str:
+    return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(at_s))
+
+
+def nanoseconds(seconds: float) -> int:
+    """Return a duration as Docker writes it."""
+    return round(seconds * 1e9)
+
+
+def head(object_id: str, version: int, created_at_ms: int, updated_at_ms: int) -> Json:
+    """Return the fields that all objects of a swarm begin with."""
+    return {
+        "ID": object_id,
+        "Version": {"Index": version},
+        "CreatedAt": time_text(created_at_ms),
+        "UpdatedAt": time_text(updated_at_ms),
+    }
+
+
+def reply(value: object, status: int = 200) -> Response:
+    """Return the value as one line of JSON."""
+    return Response(encoded(value) + "\n", status, media_type="application/json")
+
+
+def list_reply(request: HTTPConnection, rows: Iterable[Json | str | None]) -> Response:
+    """Return the rows as a JSON list, which is written in slices.
+
+    A string is a row that is encoded already. None is a row that a filter has dropped, so that a
+    long search has its pauses too. `rows` must not raise: the status is sent before them.
+    """
+    turns = backend_of(request).feed.turns
+
+    async def slices() -> AsyncIterator[str]:
+        parts, comma, until = ["["], "", time.perf_counter() + SLICE_S
+        for row in rows:
+            if row is not None:
+                parts += (comma, row if isinstance(row, str) else encoded(row))
+                comma = ","
+            if time.perf_counter() > until:
+                yield "".join(parts)
+                await turns.next()
+                parts, until = [], time.perf_counter() + SLICE_S
+        yield "".join(parts) + "]\n"
+
+    return StreamingResponse(slices(), media_type="application/json")

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from starlette.requests import HTTPConnection
 
-from meshswarm.agent.runtimes.docker.engine.address import default_address
+from meshswarm.agent.runtimes.docker.engine.cli_settings import default_address
 from meshswarm.api.docker.bodies import Json
 from meshswarm.api.docker.endpoint import version_numbers
 from meshswarm.api.exchange import backend_of

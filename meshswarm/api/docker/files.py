@@ -11,22 +11,26 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from meshswarm.api.access import LOOKING
-from meshswarm.api.docker.bodies import LABELS, Json, json_of
-from meshswarm.api.docker.endpoint import client_for, endpoint, state_for
-from meshswarm.api.docker.filters import Filters, filters_of
-from meshswarm.api.docker.lookup import find
-from meshswarm.api.docker.query import object_version, out_of_sequence, rpc_error
-from meshswarm.api.docker.replies import head, list_reply, reply
-from meshswarm.api.docker.specs.names import file_id
-from meshswarm.api.docker.specs.shape import DRIVER
+from meshswarm.api.docker.bodies import LABELS, Json, head, json_of, list_reply, reply
+from meshswarm.api.docker.endpoint import (
+    Filters,
+    client_for,
+    endpoint,
+    filters_of,
+    find,
+    object_version,
+    out_of_sequence,
+    rpc_error,
+    state_for,
+)
+from meshswarm.api.docker.specs.shape import DRIVER, file_id
 from meshswarm.api.exchange import MAX_BODY_BYTES
 from meshswarm.client import Client
 from meshswarm.cluster.clients.needs import TABLE_NEEDS
 from meshswarm.errors import Conflict, Invalid
-from meshswarm.formats import file_templates
+from meshswarm.formats import placeholders
 from meshswarm.ids import Version
-from meshswarm.model.config import Config
-from meshswarm.model.file import TEMPLATING, FileKind, Secret
+from meshswarm.model.file import TEMPLATING, Config, FileKind, Secret
 from meshswarm.store.commands import PutConfig, PutSecret
 from meshswarm.store.handlers.configs import MAX_CONFIG_BYTES
 from meshswarm.store.topics.docker_objects import ReleaseFile
@@ -195,8 +199,8 @@ def _check_template(driver: str, data: bytes) -> None:
     if driver != "golang":
         raise Invalid(f"there is no template driver {driver[:80]!r}", hint="use golang")
     try:
-        file_templates.check(data)
-    except file_templates.BadTemplate as error:
+        placeholders.check_template(data)
+    except placeholders.BadTemplate as error:
         raise Invalid(str(error)) from None
 
 

@@ -11,9 +11,8 @@ from starlette.types import Send
 
 from meshswarm.answers import TaskLines
 from meshswarm.api.access import LOOKING
-from meshswarm.api.docker.endpoint import client_for, endpoint, state_for
-from meshswarm.api.docker.query import flag, instant_ms
-from meshswarm.api.docker.replies import time_text
+from meshswarm.api.docker.bodies import time_text
+from meshswarm.api.docker.endpoint import client_for, endpoint, flag, instant_ms, state_for
 from meshswarm.api.docker.services import named_service
 from meshswarm.api.docker.tasks import named_task
 from meshswarm.api.exchange import Unclassified, backend_of

@@ -10,16 +10,21 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshswarm.api.access import caller_of
-from meshswarm.api.docker import ingress
+from meshswarm.api.docker import swarm_networks
 from meshswarm.api.docker import swarm_networks as ours
-from meshswarm.api.docker.bodies import Json, conformed, decoded, unknown_fields
-from meshswarm.api.docker.endpoint import check_active, client_for, endpoint, state_for
+from meshswarm.api.docker.bodies import Json, conformed, decoded, list_reply, reply, unknown_fields
+from meshswarm.api.docker.endpoint import (
+    Filters,
+    check_active,
+    client_for,
+    endpoint,
+    filters_of,
+    state_for,
+    strict_flag,
+)
 from meshswarm.api.docker.engine import USING_THE_ENGINE, NoEngine, engine_of
-from meshswarm.api.docker.filters import Filters, filters_of
 from meshswarm.api.docker.passing_on import passed_on, target_of
-from meshswarm.api.docker.query import strict_flag
-from meshswarm.api.docker.replies import list_reply, reply
-from meshswarm.api.docker.specs.names import STACK_LABEL, network_id
+from meshswarm.api.docker.specs.shape import STACK_LABEL, network_id
 from meshswarm.api.docker.swarm_networks import SwarmNetwork
 from meshswarm.api.exchange import Unclassified, backend_of, body_of
 from meshswarm.errors import Conflict, Denied, NotFound
@@ -144,7 +149,7 @@ async def create_network(request: Request) -> Response:
     elif present := ours.ingress_network(view):
         raise Conflict(f"ingress network ({network_id(present.name)}) is already present")
     else:
-        await client.propose(ingress.replacement(view, posted))
+        await client.propose(swarm_networks.replacement(view, posted))
     warnings = [*unknown_fields(unknown), *SwarmNetwork(declared.use, 0, declared).warnings]
     if posted.get("Attachable"):
         warnings.append("containers can join this network only on nodes that run a task in it")
@@ -158,7 +163,7 @@ async def remove_network(request: Request) -> Response:
         return await _to_engine(request)
     client = client_for(request)
     if network.is_ingress:
-        await client.propose(ingress.replacement(await state_for(request), None))
+        await client.propose(swarm_networks.replacement(await state_for(request), None))
     else:
         await client.propose(RemoveNetwork(name=network.name))
     return Response(status_code=204)

@@ -1,23 +1,33 @@
 """Answer `docker node`: list, inspect, update and remove nodes."""
 
+import ipaddress
+from contextlib import suppress
+
 from starlette.requests import Request
 from starlette.responses import Response
 
 from meshswarm.actions.nodes.members import refuse_unreached, removal_of
-from meshswarm.api.docker.bodies import LABELS, json_of
-from meshswarm.api.docker.endpoint import client_for, endpoint, state_for
-from meshswarm.api.docker.filters import Filters, filters_of
-from meshswarm.api.docker.lookup import find
-from meshswarm.api.docker.node_json import node_json
-from meshswarm.api.docker.query import flag, object_version, out_of_sequence
-from meshswarm.api.docker.replies import list_reply, reply
+from meshswarm.api.docker.bodies import LABELS, Json, head, json_of, list_reply, reply
+from meshswarm.api.docker.endpoint import (
+    Filters,
+    client_for,
+    endpoint,
+    filters_of,
+    find,
+    flag,
+    object_version,
+    out_of_sequence,
+    state_for,
+)
 from meshswarm.api.exchange import backend_of
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid, Unavailable
+from meshswarm.ids import NodeId
 from meshswarm.model.access import AccessRole, Need
-from meshswarm.model.node import Availability, Node, NodeRole
+from meshswarm.model.node import Availability, Node, NodeRole, NodeState
+from meshswarm.model.resources import DeviceOffer
 from meshswarm.store.lookups.docker_swarm import swarm_of, wanted_role
-from meshswarm.store.topics.docker_swarm import PostNode
+from meshswarm.store.topics.docker_objects import PostNode
 from meshswarm.store.view import View
 
 CHANGING_NODES = Need(AccessRole.ADMIN, "changing nodes")
@@ -137,3 +147,84 @@ ROUTES = (
     endpoint("POST", "/nodes/{node}/update", update_node),
     endpoint("DELETE", "/nodes/{node}", remove_node),
 )
+
+
+# --- node json ------------------------------------------------------------------------------------
+# Describe a node as Docker does.
+
+STATES = {
+    NodeState.UNKNOWN: "unknown",
+    NodeState.READY: "ready",
+    NodeState.SUSPECT: "ready",
+    NodeState.UNSTABLE: "ready",
+    NodeState.DOWN: "down",
+}
+"""As in Swarm, a node is ready as long as it keeps its tasks."""
+
+_KERNEL_NAMES = {"amd64": "x86_64", "arm64": "aarch64", "arm": "armv7l", "386": "i686"}
+
+
+def node_json(view: View, node: Node, leader: NodeId | None) -> Json:
+    """Return the answer to `GET /nodes/ID`. Its `Hostname` is the node's name in meshswarm."""
+    facts, member = node.description, view.members.get(node.id)
+    born_ms = member.since_ms if member else node.since_ms
+    resources: Json = {
+        "NanoCPUs": facts.resources.nano_cpus,
+        "MemoryBytes": facts.resources.memory_bytes,
+    }
+    if facts.devices:
+        resources["GenericResources"] = [
+            resource for offer in facts.devices for resource in _generic(offer)
+        ]
+    engine: Json = {"EngineVersion": facts.engine_version}
+    if facts.engine_labels:
+        engine["Labels"] = dict(facts.engine_labels)
+    status = {"State": STATES[node.state], "Addr": address_of(node)}
+    described = {
+        **head(node.id, node.version, born_ms, max(born_ms, node.since_ms)),
+        "Spec": node_spec(view, node),
+        "Description": {
+            "Hostname": node.name,
+            "Platform": {"Architecture": _KERNEL_NAMES.get(facts.arch, facts.arch), "OS": facts.os},
+            "Resources": resources,
+            "Engine": engine,
+            "TLSInfo": {},
+        },
+        "Status": status | ({"Message": node.message} if node.message else {}),
+    }
+    if node.role is NodeRole.MANAGER:
+        is_silent = node.state in (NodeState.SUSPECT, NodeState.DOWN)
+        described["ManagerStatus"] = {
+            **({"Leader": True} if node.id == leader else {}),
+            "Reachability": "unreachable" if is_silent else "reachable",
+            "Addr": node.address,
+        }
+    return described
+
+
+def node_spec(view: View, node: Node) -> Json:
+    """Return the part of a node that clients may change."""
+    name = swarm_of(view).node_names.get(node.id)
+    return {
+        **({"Name": name} if name else {}),
+        "Labels": dict(node.labels),
+        "Role": wanted_role(view, node).value,
+        "Availability": node.availability.value,
+    }
+
+
+def address_of(node: Node) -> str:
+    """Return the IP address at which others reach the node's host; 0.0.0.0 if it is unknown."""
+    for text in (node.address.rpartition(":")[0].strip("[]"), *node.description.addresses):
+        with suppress(ValueError):  # a name
+            return str(ipaddress.ip_address(text))
+    return "0.0.0.0"
+
+
+def _generic(offer: DeviceOffer) -> list[Json]:
+    if offer.ids:
+        return [
+            {"NamedResourceSpec": {"Kind": offer.kind, "Value": device_id}}
+            for device_id in offer.ids
+        ]
+    return [{"DiscreteResourceSpec": {"Kind": offer.kind, "Value": offer.count}}]

@@ -1,7 +1,6 @@
 """List the endpoints of Docker's API. The first one that fits a request answers it."""
 
 from meshswarm.api.docker import (
-    distribution,
     events,
     files,
     logs,
@@ -24,6 +23,6 @@ ROUTES = [
     *swarm.ROUTES,
     *nodes.ROUTES,
     *events.ROUTES,
-    *distribution.ROUTES,
+    *system.DISTRIBUTION_ROUTES,
     *passing_on.ROUTES,
 ]

@@ -10,20 +10,27 @@ from starlette.requests import HTTPConnection, Request
 from starlette.responses import Response
 
 from meshswarm.actions.checks.git import notes_by_hand
-from meshswarm.actions.registries.logins import check_login, store_login
+from meshswarm.actions.registries.deploying import check_login, store_login
 from meshswarm.actions.services.change import submit
 from meshswarm.api.access import caller_of
-from meshswarm.api.docker.bodies import Json, conformed, json_of, unknown_fields
-from meshswarm.api.docker.endpoint import client_for, endpoint, state_for, version_of
-from meshswarm.api.docker.filters import Filters, filters_of
-from meshswarm.api.docker.ingress import Ingress
-from meshswarm.api.docker.lookup import find
+from meshswarm.api.docker.bodies import Json, conformed, json_of, list_reply, reply, unknown_fields
+from meshswarm.api.docker.endpoint import (
+    Filters,
+    client_for,
+    endpoint,
+    filters_of,
+    find,
+    object_version,
+    out_of_sequence,
+    state_for,
+    strict_flag,
+    version_of,
+)
 from meshswarm.api.docker.networks import refuse_local
-from meshswarm.api.docker.query import object_version, out_of_sequence, strict_flag
-from meshswarm.api.docker.replies import list_reply, reply
-from meshswarm.api.docker.service_rows import service_row, service_status, shown_labels
 from meshswarm.api.docker.specs import changes
 from meshswarm.api.docker.specs.shape import SERVICE, with_defaults
+from meshswarm.api.docker.swarm_networks import Ingress
+from meshswarm.api.docker.task_rows import service_row, service_status, shown_labels
 from meshswarm.api.exchange import Unclassified, backend_of
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, Invalid, Unavailable
@@ -31,7 +38,7 @@ from meshswarm.ids import digest_id
 from meshswarm.model.registry import ASK_S, Credentials, registries_of, registry_of
 from meshswarm.model.service import Service
 from meshswarm.store.commands import Command, RemoveService
-from meshswarm.store.handlers.cron_services import job_beside
+from meshswarm.store.handlers.jobs import job_beside
 from meshswarm.store.topics.docker_objects import PostService
 from meshswarm.store.view import View
 

@@ -6,14 +6,11 @@ from collections.abc import Iterator
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshswarm.api.docker.endpoint import endpoint, state_for
-from meshswarm.api.docker.filters import Filters, filters_of
-from meshswarm.api.docker.lookup import find
-from meshswarm.api.docker.replies import list_reply
-from meshswarm.api.docker.service_rows import shown_labels
-from meshswarm.api.docker.specs.names import STACK_LABEL
-from meshswarm.api.docker.swarm_json import INIT_AT_MS
-from meshswarm.api.docker.task_rows import DESIRED_STATES, TaskWriter, desired_of
+from meshswarm.api.docker.bodies import list_reply
+from meshswarm.api.docker.endpoint import Filters, endpoint, filters_of, find, state_for
+from meshswarm.api.docker.specs.shape import STACK_LABEL
+from meshswarm.api.docker.swarm import INIT_AT_MS
+from meshswarm.api.docker.task_rows import DESIRED_STATES, TaskWriter, desired_of, shown_labels
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.task import DesiredState, Task
 from meshswarm.store.lookups.docker_swarm import swarm_of

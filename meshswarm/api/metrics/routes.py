@@ -6,25 +6,35 @@ Large answers are made in a thread, one at a time. A view is immutable, so that 
 import asyncio
 import gzip
 import json
-from collections.abc import AsyncIterator, Iterator
+import re
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from functools import cache
 from itertools import chain, islice
 
+from attrs import frozen
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
-from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.actions.vitals import requests_now
 from meshswarm.api.access import caller_of
-from meshswarm.api.backend import LOCAL_ADMIN
-from meshswarm.api.exchange import backend_of
-from meshswarm.api.metrics.facts import Facts
-from meshswarm.api.metrics.metric import exposition
-from meshswarm.api.metrics.table import OF_CLUSTER, OF_MANAGER
-from meshswarm.api.metrics.targets import ROLES, Query, Target, group_of
+from meshswarm.api.docker.bodies import Json
+from meshswarm.api.docker.nodes import node_json
+from meshswarm.api.docker.specs.shape import STACK_LABEL, network_id
+from meshswarm.api.docker.task_rows import UPDATE_STATES
+from meshswarm.api.exchange import LOCAL_ADMIN, backend_of
+from meshswarm.api.metrics.table import OF_CLUSTER, OF_MANAGER, Facts, exposition
 from meshswarm.errors import Invalid, NotFound, Unavailable
+from meshswarm.ids import NodeId
 from meshswarm.model.access import check_reader
+from meshswarm.model.network import NetworkUse, Port, Protocol
+from meshswarm.model.service import Service, ServiceSpec, TaskSpec
+from meshswarm.model.task import Task, TaskState
+from meshswarm.network.endpoints import endpoint_of
+from meshswarm.network.traffic_report import virtual_addresses
+from meshswarm.store.view import View
 
 TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -124,3 +134,187 @@ async def _pieces(targets: Iterator[Target], turn: asyncio.Lock) -> AsyncIterato
 
 
 ROUTES = (Route("/metrics", metrics), Route("/discovery/{role}", discovery))
+
+
+# --- targets --------------------------------------------------------------------------------------
+# List targets for Prometheus' HTTP service discovery. Pure.
+#
+# Roles, addresses and labels are those of Prometheus' `dockerswarm_sd_config`, so that its rules
+# for relabelling keep working.
+
+Labels = dict[str, str]
+Target = tuple[str, int, Labels]
+"""A host, a port, and labels without `PREFIX`."""
+
+PREFIX = "__meta_dockerswarm_"
+NO_ADDRESS = "0.0.0.0"
+
+_NOT_IN_NAMES = re.compile("[^a-zA-Z0-9_]")
+
+
+@frozen(kw_only=True)
+class Query:
+    """The kind of targets that Prometheus asks for."""
+
+    port: int = 80
+    """The port of targets that publish none."""
+    labels: tuple[str, ...] = ()
+    """`KEY` or `KEY=VALUE`. The service, or for nodes the node, must have all of them."""
+    leader: NodeId | None = None
+
+    def admits(self, labels: Mapping[str, str]) -> bool:
+        """Return whether an object with these labels is asked for."""
+        wanted = (label.partition("=") for label in self.labels)
+        return all(key in labels and (not sign or labels[key] == it) for key, sign, it in wanted)
+
+
+def group_of(target: Target) -> dict[str, object]:
+    """Return the target as an element of the discovery document."""
+    host, port, labels = target
+    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return {"targets": [address], "labels": {PREFIX + key: text for key, text in labels.items()}}
+
+
+def node_targets(view: View, query: Query) -> Iterator[Target]:
+    """Yield one target for each node with a known address."""
+    for node in view.sorted_nodes():
+        row = node_json(view, node, query.leader)
+        labels = _of_node(row) | {"node_engine_version": node.description.engine_version}
+        if manager := row.get("ManagerStatus"):
+            labels["node_manager_address"] = manager["Addr"]
+            labels["node_manager_leader"] = str(manager.get("Leader", False)).lower()
+            labels["node_manager_reachability"] = manager["Reachability"]
+        if labels["node_address"] != NO_ADDRESS and query.admits(node.labels):
+            yield labels["node_address"], query.port, labels
+
+
+def service_targets(view: View, query: Query) -> Iterator[Target]:
+    """Yield a target for each virtual address of a service and each of its published TCP ports."""
+    for service in _services(view, query):
+        spec, rollout = service.spec.task, view.rollouts.get(service.id)
+        labels = _of_service(service) | {
+            "service_task_container_hostname": str(spec.options.get("hostname", "")),
+            "service_task_container_image": spec.image or "",
+        }
+        if rollout is not None:
+            labels["service_updating_status"] = UPDATE_STATES[rollout.phase][0]
+        addresses = virtual_addresses(view, service)
+        for host, port, more in _in_networks(spec, addresses, query, "service_endpoint"):
+            yield host, port, labels | more
+
+
+def task_targets(view: View, query: Query) -> Iterator[Target]:
+    """Yield a target for each port of a task on its node, and for each of its addresses.
+
+    Unlike Swarm, this leaves out ended tasks, whose addresses other tasks may have by now.
+    """
+    of_node = cache(lambda node_id: _of_node(node_json(view, view.nodes[node_id], None)))
+    for service in _services(view, query):
+        common = _of_service(service)
+        for task in view.tasks_of(service.id):
+            has_node = task.node_id in view.nodes and not task.status.state.is_terminal
+            endpoint = endpoint_of(view, task) if has_node else None
+            if endpoint is None:
+                continue
+            spec = view.spec_of(task).task
+            labels = common | of_node(task.node_id) | _of_task(task, spec)
+            for inside, number in sorted(endpoint.host_ports.items()):
+                if inside.endswith("/tcp") and labels["node_address"] != NO_ADDRESS:
+                    mode = {"task_port_publish_mode": "host"}
+                    yield labels["node_address"], number, labels | mode
+            for host, port, more in _in_networks(spec, task.addresses, query, "task"):
+                yield host, port, labels | more
+
+
+ROLES: Mapping[str, Callable[[View, Query], Iterator[Target]]] = {
+    "nodes": node_targets,
+    "services": service_targets,
+    "tasks": task_targets,
+}
+
+
+def _services(view: View, query: Query) -> Iterator[Service]:
+    return (
+        service for service in view.sorted_services() if query.admits(_service_labels(service.spec))
+    )
+
+
+def _in_networks(
+    spec: TaskSpec, addresses: Mapping[str, str], query: Query, owner: str
+) -> Iterator[Target]:
+    """Yield each address with each published TCP port, or else with the port of the query."""
+    key = f"{owner}_port_publish_mode"
+    ports = [(port.published, {key: _mode(port)}) for port in spec.ports if _is_scraped(port)]
+    for use in spec.networks:
+        if use.name in addresses:
+            for port, mode in ports or [(query.port, {})]:
+                yield addresses[use.name], port, _of_network(use) | mode
+
+
+def _is_scraped(port: Port) -> bool:
+    return port.protocol is Protocol.TCP and port.published > 0
+
+
+def _mode(port: Port) -> str:
+    return "ingress" if port.is_ingress else "host"
+
+
+def _of_task(task: Task, spec: TaskSpec) -> Labels:
+    state = task.status.state
+    return {
+        "task_id": task.id,
+        "task_slot": str(task.slot),
+        "task_state": state.label,
+        "task_desired_state": task.desired.label,
+        "task_container_id": task.status.runtime_id if state >= TaskState.READY else "",
+        **_named("container_label_", _with_stack(spec.labels, task.stack)),
+    }
+
+
+def _of_service(service: Service) -> Labels:
+    spec = service.spec
+    return {
+        "service_id": service.id,
+        "service_name": spec.name,
+        "service_mode": "" if spec.mode.is_job else spec.mode.value,
+        **_named("service_label_", _service_labels(spec)),
+    }
+
+
+def _of_node(row: Json) -> Labels:
+    """Return the labels for a node as Docker's API describes it."""
+    spec, facts = row["Spec"], row["Description"]
+    return {
+        "node_id": row["ID"],
+        "node_hostname": facts["Hostname"],
+        "node_address": row["Status"]["Addr"],
+        "node_role": spec["Role"],
+        "node_availability": spec["Availability"],
+        "node_status": row["Status"]["State"],
+        "node_platform_architecture": facts["Platform"]["Architecture"],
+        "node_platform_os": facts["Platform"]["OS"],
+        **_named("node_label_", spec["Labels"]),
+    }
+
+
+def _of_network(use: NetworkUse) -> Labels:
+    return {
+        "network_id": network_id(use.name),
+        "network_name": use.name,
+        "network_scope": "swarm",
+        "network_internal": str(use.internal).lower(),
+        "network_ingress": "false",
+        **_named("network_label_", use.labels),
+    }
+
+
+def _service_labels(spec: ServiceSpec) -> Mapping[str, str]:
+    return _with_stack(spec.labels, spec.stack)
+
+
+def _with_stack(labels: Mapping[str, str], stack: str | None) -> Mapping[str, str]:
+    return labels if stack is None else {**labels, STACK_LABEL: stack}
+
+
+def _named(prefix: str, labels: Mapping[str, str]) -> Labels:
+    return {prefix + _NOT_IN_NAMES.sub("_", key): text for key, text in labels.items()}

@@ -5,28 +5,196 @@ names a task, a run or a revision, so the number of series does not grow with ti
 No name or label is ever renamed or removed.
 """
 
-from collections.abc import Callable, Iterable
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import Any
 
-from meshswarm.api.metrics.facts import Facts, JobFacts, ServiceFacts
-from meshswarm.api.metrics.metric import Each, Metric, Samples
-from meshswarm.control.nodes.mass_outage import tell_mass_outage
-from meshswarm.control.scheduling.loads import Load
-from meshswarm.model.alert import Notification
+from attrs import frozen
+from prometheus_client import generate_latest
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.metrics_core import Metric as Family
+
+from meshswarm.control.nodes.states import tell_mass_outage
+from meshswarm.control.scheduling.loads import Load, load_of
+from meshswarm.control.services.slots import Replicas, replicas_of
+from meshswarm.features.alerts.decide.firing import firing
+from meshswarm.ids import ServiceId
+from meshswarm.model.alert import Alert, Notification
 from meshswarm.model.entry import Certificate
-from meshswarm.model.job import Run, RunPhase
+from meshswarm.model.job import Job, Run, RunPhase
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout
-from meshswarm.model.service import ServiceSpec
+from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.standby import CopyState, Standby, VolumeGroup
+from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import TaskState
 from meshswarm.model.vitals import Requests
-from meshswarm.reports.explain.standby_losses import lost_ms_of
+from meshswarm.reports.explain.standby import lost_ms_of
 from meshswarm.reports.problems.services import is_failed
 from meshswarm.store.lookups.alerts import queue_of
-from meshswarm.store.lookups.jobs import has_failed
+from meshswarm.store.lookups.jobs import has_failed, last_result
 from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.view import View
+
+# --- facts ----------------------------------------------------------------------------------------
+# Gather what one scrape reports, with one look at each task. Pure.
+
+
+@frozen
+class ServiceFacts:
+    """A service with the counts of its tasks."""
+
+    row: Service
+    replicas: Replicas
+    waiting: int
+    """The live tasks that do not run yet."""
+    restarts: int
+    """The sum of the restarts in quick succession that led to the live tasks."""
+    rollout: Rollout | None
+    run: Run | None
+
+
+@frozen
+class JobFacts:
+    """A job with its kept runs, and the last one that has a result."""
+
+    row: Job
+    runs: list[Run]
+    result: Run | None
+
+
+class Facts:
+    """A manager's `status` and its view at one instant. Each part is computed when it is needed."""
+
+    def __init__(self, cluster: str, status: Mapping[str, Any], view: View, now_ms: int) -> None:
+        self.cluster = cluster
+        self.status = status
+        self.view = view
+        self.now_ms = now_ms
+        self.copies: Statuses = {}
+        """The answers of the standbys."""
+        self.requests: Mapping[ServiceId, Requests] = {}
+
+    @cached_property
+    def nodes(self) -> list[tuple[Node, Load]]:
+        """The nodes by name, each with its load."""
+        return [(node, load_of(self.view, node.id)) for node in self.view.sorted_nodes()]
+
+    @cached_property
+    def services(self) -> list[ServiceFacts]:
+        """The services by name. The runs of jobs are left out: each has a new name."""
+        runs = self.view.runs
+        rows = self.view.sorted_services()
+        return [self._service(row) for row in rows if row.id not in runs or not runs[row.id].job_id]
+
+    @cached_property
+    def jobs(self) -> list[JobFacts]:
+        """The jobs by name."""
+        view = self.view
+        return [JobFacts(j, view.runs_of(j.id), last_result(view, j)) for j in view.sorted_jobs()]
+
+    @cached_property
+    def task_states(self) -> Counter[TaskState]:
+        """The number of tasks in each state."""
+        return Counter(task.status.state for task in self.view.tasks.values())
+
+    @cached_property
+    def alerts(self) -> list[Alert]:
+        """The alerts that fire, with or without a cause."""
+        return firing(self.view, self.now_ms)
+
+    def _service(self, row: Service) -> ServiceFacts:
+        view = self.view
+        tasks = (view.tasks[task_id] for task_id in view.tasks_by_service.get(row.id, ()))
+        live = [task for task in tasks if task.is_live]
+        return ServiceFacts(
+            row,
+            replicas_of(view, row, live),
+            waiting=sum(task.status.state < TaskState.RUNNING for task in live),
+            restarts=sum(task.attempt for task in live),
+            rollout=view.rollouts.get(row.id),
+            run=view.runs.get(row.id),
+        )
+
+
+# --- metric ---------------------------------------------------------------------------------------
+# Define a row of the table of metrics, and write such rows in Prometheus' text format.
+
+PREFIX = "meshswarm_"
+
+Samples = Iterable[tuple[Sequence[str], float | None]]
+"""The values of the labels, and the number, for each series. None leaves the series out."""
+
+
+@frozen
+class Metric:
+    """One metric. It is a counter if its name ends with `_total`, and else a gauge."""
+
+    short_name: str
+    help: str
+    labels: tuple[str, ...]
+    samples: Callable[[Facts], Samples]
+
+    @property
+    def name(self) -> str:
+        """Return the name in Prometheus."""
+        return PREFIX + self.short_name
+
+    @property
+    def is_counter(self) -> bool:
+        """Return whether the value only grows."""
+        return self.short_name.endswith("_total")
+
+
+@frozen
+class Each[T]:
+    """Makes metrics that have one series for each object of a kind."""
+
+    labels: tuple[str, ...]
+    objects: Callable[[Facts], Iterable[T]]
+    identify: Callable[[T], Sequence[str]]
+    """Returns the values of `labels`."""
+
+    def __call__(self, name: str, text: str, value: Callable[[T], float | None]) -> Metric:
+        """Return the metric with this value for each object."""
+
+        def samples(facts: Facts) -> Samples:
+            return ((self.identify(subject), value(subject)) for subject in self.objects(facts))
+
+        return Metric(name, text, self.labels, samples)
+
+    def info(self, name: str, text: str, **more: Callable[[T], str]) -> Metric:
+        """Return the metric with the value 1 and these further labels for each object."""
+
+        def samples(facts: Facts) -> Samples:
+            for subject in self.objects(facts):
+                yield (*self.identify(subject), *(label(subject) for label in more.values())), 1
+
+        return Metric(name, text, (*self.labels, *more), samples)
+
+
+class _Collector:
+    def __init__(self, metrics: Iterable[Metric], facts: Facts) -> None:
+        self._metrics, self._facts = metrics, facts
+
+    def collect(self) -> Iterator[Family]:
+        for metric in self._metrics:
+            kind = CounterMetricFamily if metric.is_counter else GaugeMetricFamily
+            family = kind(metric.name, metric.help, labels=metric.labels)
+            for labels, value in metric.samples(self._facts):
+                if value is not None:
+                    family.add_metric(labels, float(value))
+            yield family
+
+
+def exposition(metrics: Iterable[Metric], facts: Facts) -> bytes:
+    """Return the metrics as text. For a large cluster this takes too long for the event loop."""
+    return generate_latest(_Collector(metrics, facts))
+
+
+# --- table ----------------------------------------------------------------------------------------
 
 
 def _seconds(ms: float | None) -> float | None:

@@ -1,31 +1,34 @@
 """Restore data from a copy or from a file on this machine, or write a copy to a file."""
 
 import asyncio
+import re
 import secrets
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, aclosing, asynccontextmanager, nullcontext, suppress
 from pathlib import Path
+from typing import Annotated
 
-from attrs import evolve
+import typer
+from attrs import evolve, frozen
 
 from meshswarm.actions.backups import copies, opening, restoring
 from meshswarm.actions.checks.before import check_rights
 from meshswarm.actions.events import Tell
-from meshswarm.cli.backup.choosing import Asked, chosen
 from meshswarm.cli.backup.rows import restore_listing
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.terminal.arguments import instant_of
 from meshswarm.cli.terminal.messages import confirm, say, say_notice
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.output import show, show_result
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.whole_file import STDOUT, check_target, written
-from meshswarm.cli.volume_backups import restoring as files
+from meshswarm.cli.volume_backups import commands
 from meshswarm.cli.volume_backups.saving import progress
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, NotFound, Unavailable
-from meshswarm.features.backup.calls import archive_from
-from meshswarm.features.backup.decide.copies import REPLACED, copy_at, is_in_use
+from meshswarm.features.backup.decide.copies import REPLACED, copy_at, copy_named, is_in_use
 from meshswarm.features.backup.decide.uses import Choice, plan_export, with_paths
+from meshswarm.features.backup.repository import archive_from
 from meshswarm.formats import codec
 from meshswarm.formats.wording import listed, size, span
 from meshswarm.model.backup import Origin, OriginKind, Restore
@@ -55,7 +58,9 @@ def restore_data(
     with ExitStack() as stack:
         file = None
         if asked.copy is not None and choice.copy is None:
-            file = stack.enter_context(files.archive_at(asked.copy, may_be_part=bool(asked.paths)))
+            file = stack.enter_context(
+                commands.archive_at(asked.copy, may_be_part=bool(asked.paths))
+            )
             choice = _with_file(view, choice, file)
         into = into and copies.full_name(view, choice.copies, into)
         rows = restoring.planned_for(view, choice, into)
@@ -141,7 +146,7 @@ async def _naming_replaced(
     await name()
 
 
-def _with_file(view: View, choice: Choice, file: files.VolumeArchive) -> Choice:
+def _with_file(view: View, choice: Choice, file: commands.VolumeArchive) -> Choice:
     """Return the choice with the file as its copy. The file stands for one of the volumes."""
     living = [data for data in with_paths(view, choice)[0] if data.node_id]
     meant = [data for data in living if data.name == file.note.volume] or living
@@ -161,7 +166,7 @@ def _with_file(view: View, choice: Choice, file: files.VolumeArchive) -> Choice:
 
 @asynccontextmanager
 async def _uploaded(
-    client: Client, view: View, row: Restore, file: files.VolumeArchive
+    client: Client, view: View, row: Restore, file: commands.VolumeArchive
 ) -> AsyncIterator[list[Restore]]:
     """Send the file to the restore's node, and yield the restore that takes it from there."""
     assert row.origin is not None, "a file has an origin"
@@ -169,7 +174,7 @@ async def _uploaded(
     stack = Owners(view).of("volume", name) or "meshswarm"
     upload = Upload(id=row.origin.key, volume=f"{stack}_sent-file", force=True)
     link = await client.reach(row.node_id)
-    await files.stage(link, upload, file.pieces())
+    await commands.stage(link, upload, file.pieces())
     origin = evolve(row.origin, node_id=row.node_id)
     try:
         yield [evolve(row, origin=origin, sources={name: upload.volume})]
@@ -206,3 +211,57 @@ def export(options: Options, asked: Asked, path: Path) -> None:
     total = ask(options, work)
     if str(path) not in ("-", "/dev/stdout"):
         show_result(options, {"file": str(path), "size_bytes": total})
+
+
+# --- choosing -------------------------------------------------------------------------------------
+# Turn the arguments of `backup restore` and `backup open` into the choice of a copy.
+
+At = Annotated[
+    str | None,
+    typer.Option(
+        "--at",
+        metavar="TIME",
+        help="Take the newest copy up to this time in UTC, such as 'yesterday 14:00', a date or "
+        "36h; or a name from `backup ls`. With `standby: postgres`, you get that very second.",
+        show_default="the newest backup",
+    ),
+]
+
+
+@frozen(kw_only=True)
+class Asked:
+    """The data and the copy, as a user has typed them."""
+
+    name: str
+    copy: str | None = None
+    at: str | None = None
+    paths: Sequence[str] = ()
+    node: str | None = None
+
+
+async def chosen(client: Client, asked: Asked) -> tuple[View, Choice]:
+    """Return the state and the user's choice. If the user named a local file, `copy` is None."""
+    view = await client.read(*copies.TABLES)
+    known = await copies.gathered(client, view, say_notice)
+    copy, until_ms = copy_named(known, asked.copy or asked.at or ""), None
+    if asked.at and re.match("(snapshot|replaced|file|kept)-", asked.at):
+        copy = copies.find_copy(known, asked.at)
+    elif asked.at and (copy is None or copy.origin is None):  # a backup's name is also a time
+        copy, until_ms = None, until_of(asked.at, wall_clock.now_ms())
+    choice = copies.choice_of(view, known, asked.name)
+    if asked.at in view.backups:
+        choice = evolve(choice, replays=False)
+    node = view.find_node(asked.node, to_act=True) if asked.node else None
+    return view, evolve(choice, copy=copy, until_ms=until_ms, paths=asked.paths, node=node)
+
+
+def until_of(at: str | None, now_ms: int) -> int | None:
+    """Return the last millisecond of the day, minute or second that `--at` names."""
+    at_ms = instant_of(at, now_ms, "--at")
+    if at is None or at_ms is None:
+        return None
+    if re.fullmatch(r"\d{4}-\d\d-\d\d|(?i:today|yesterday)", at):
+        return at_ms + 24 * 3_600_000 - 1
+    if re.search(r":\d\d[.,]\d", at):  # it names the millisecond, as `logs -t` does
+        return at_ms
+    return at_ms + (59_999 if re.fullmatch(r"[^:]*:\d\d([^:\d].*)?", at) else 999)

@@ -30,7 +30,7 @@ from meshswarm.cli.terminal.output import (
 from meshswarm.cli.terminal.pasted_argument import payload_of
 from meshswarm.cli.terminal.tables import hanging
 from meshswarm.client import Client
-from meshswarm.contexts.known_managers import doubt_managers
+from meshswarm.contexts.connection import doubt_managers
 from meshswarm.errors import KeyRefused, MeshswarmError, OutcomeUnknown
 from meshswarm.formats.pasted_line import UNLOCK_KEY, encode
 from meshswarm.formats.wording import listed
@@ -41,7 +41,7 @@ from meshswarm.reports.git import troubles
 from meshswarm.reports.managers import differences, fenced_sentences, without_leader
 from meshswarm.reports.wording import instant
 from meshswarm.store.lookups import git
-from meshswarm.store.lookups.protection import protects_by_default
+from meshswarm.store.lookups.standby import protects_by_default
 from meshswarm.store.view import Table
 lazy from meshswarm.actions.standby.protection import set_default
 lazy from meshswarm.cluster.keys.data_protection import UNLOCK_KEY_BYTES
@@ -55,7 +55,7 @@ defer(app, "upgrade", "meshswarm.cli.hosts.commands:upgrade")
 defer(app, "reboot", "meshswarm.cli.hosts.commands:reboot")
 defer(app, "init", "meshswarm.cli.nodes.joining:init")
 defer(app, "backup", "meshswarm.cli.backup.cluster_backup:backup")
-defer(app, "restore", "meshswarm.cli.backup.cluster_restore:restore")
+defer(app, "restore", "meshswarm.cli.backup.cluster_backup:restore")
 defer(app, "recover", "meshswarm.cli.cluster.recover:recover")
 
 

@@ -17,8 +17,7 @@ from meshswarm.cli.terminal.output import terminal_width
 from meshswarm.cli.terminal.tables import wrapped_message
 from meshswarm.client import Client
 from meshswarm.errors import Unavailable
-from meshswarm.formats.plain_text import plain_line
-from meshswarm.formats.wording import age, count, listed
+from meshswarm.formats.wording import age, count, listed, plain_line
 from meshswarm.ids import ServiceId
 from meshswarm.model.node import NodeState
 from meshswarm.model.vitals import Requests
@@ -27,8 +26,7 @@ from meshswarm.reports.managers import may_elect
 from meshswarm.reports.problems.codes import ERROR, NOTE, Code
 from meshswarm.reports.problems.folding import Fold, folded
 from meshswarm.reports.problems.listing import problems_in
-from meshswarm.reports.problems.measures import Measures
-from meshswarm.reports.problems.problem import Problem, problem_row
+from meshswarm.reports.problems.problem import Measures, Problem, problem_row
 from meshswarm.reports.verdict import Verdict, verdict_lines, verdict_row
 from meshswarm.reports.wording import state_in_words
 from meshswarm.store.lookups.backups import is_trial

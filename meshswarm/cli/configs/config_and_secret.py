@@ -42,8 +42,7 @@ from meshswarm.compose.diagnostics import Unfit
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.sops_files import format_of
 from meshswarm.formats.wording import age
-from meshswarm.model.config import Config
-from meshswarm.model.file import FileKind, Secret
+from meshswarm.model.file import Config, FileKind, Secret
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.wording import instant
 

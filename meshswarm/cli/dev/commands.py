@@ -20,7 +20,7 @@ from meshswarm.errors import Unavailable
 from meshswarm.formats.wording import count, seconds
 from meshswarm.node.process_files import Pulse, noted, pulse
 from meshswarm.reports.plain import plain
-lazy from meshswarm.cli.dev import control, run
+lazy from meshswarm.cli.dev import run
 lazy from meshswarm.cli.dev.live import program
 
 app = typer.Typer()
@@ -134,7 +134,7 @@ def stop(ctx: typer.Context, data_dir: DataDir = None) -> None:
     Example: `meshswarm dev stop`
     """
     try:
-        control.stop(_layout(ctx, data_dir))
+        run.stop(_layout(ctx, data_dir))
     finally:  # the folder of a crashed cluster may be gone
         return_from_dev()
 
@@ -153,14 +153,14 @@ def kill(
     if node == "leader":
         _kill_leader(options_of(ctx, output), layout)
         return
-    control.aim(layout.node(node))()
+    run.aim(layout.node(node))()
     _say_how_back(node)
 
 
 def _kill_leader(options: Options, layout: Layout) -> None:
     async def measure() -> Cost:
         async with options.connect(layout.client) as client:
-            return await cost_of_losing_leader(client, lambda name: control.aim(layout.node(name)))
+            return await cost_of_losing_leader(client, lambda name: run.aim(layout.node(name)))
 
     cost = asyncio.run(measure())
     if options.wants_document:
@@ -190,7 +190,7 @@ def start(ctx: typer.Context, node: Node, data_dir: DataDir = None) -> None:
     Example: `meshswarm dev start n1`
     """
     layout = _layout(ctx, data_dir)
-    control.start(layout, layout.node(node))
+    run.start(layout, layout.node(node))
     say(f"{node} started")
 
 
@@ -202,7 +202,7 @@ def pause(ctx: typer.Context, node: NodeOrLeader, data_dir: DataDir = None) -> N
     """
     layout = _layout(ctx, data_dir)
     name = _leader_name(options_of(ctx), layout) if node == "leader" else node
-    control.pause(layout.node(name))
+    run.pause(layout.node(name))
     say(f"{name} is frozen; `meshswarm dev resume {name}` lets it go on")
 
 
@@ -212,7 +212,7 @@ def resume(ctx: typer.Context, node: Node, data_dir: DataDir = None) -> None:
 
     Example: `meshswarm dev resume n2`
     """
-    control.resume(_layout(ctx, data_dir).node(node))
+    run.resume(_layout(ctx, data_dir).node(node))
     say(f"{node} goes on")
 
 

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -16,8 +17,8 @@ from meshswarm.actions.events import Accepted, Event, Level, Notice
 from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import load_stack
+from meshswarm.agent.runtimes.procfs import Mark, send
 from meshswarm.cli.contexts.connection import return_from_dev
-from meshswarm.cli.dev import control
 from meshswarm.cli.dev.live import (
     Screen,
     addresses_of,
@@ -30,14 +31,14 @@ from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Options
 from meshswarm.cli.terminal.progress import printing
 from meshswarm.compose.load import Loaded
-from meshswarm.dev import hosts, layout
+from meshswarm.dev import layout
 from meshswarm.dev.cluster import START_S, wait_until_up
-from meshswarm.dev.dashboard import entrances
-from meshswarm.dev.layout import Layout
-from meshswarm.dev.supervisor import cancel_on_signal, supervising
-from meshswarm.errors import MeshswarmError
+from meshswarm.dev.layout import Layout, NodeFiles, Remains, answers, end_all, forget, left_in_words
+from meshswarm.dev.supervisor import cancel_on_signal, entrances, supervising
+from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.model.resolve import Resolve
 from meshswarm.node import process_files as processes
+from meshswarm.node.process_files import Pulse
 from meshswarm.store.view import Table
 
 POLL_S = 0.02
@@ -57,7 +58,7 @@ class Wanted:
 
     def layout(self, root: Path) -> Layout:
         """Return the cluster's files in `root`, which are created if necessary."""
-        return layout.make(root, nodes=self.nodes, with_docker=hosts.answers())
+        return layout.make(root, nodes=self.nodes, with_docker=answers())
 
 
 def in_foreground(options: Options, wanted: Wanted) -> int:
@@ -119,7 +120,7 @@ def in_background(options: Options, wanted: Wanted) -> None:
         _wait_for(supervisor, files)
         known, lines = asyncio.run(_wait_until_up(options, files))
     except MeshswarmError, KeyboardInterrupt:
-        control.stop(files)
+        stop(files)
         raise
     if stack is not None:
         asyncio.run(_deploy(options, files, stack))
@@ -170,3 +171,96 @@ def _wait_for(supervisor: subprocess.Popen[bytes], files: Layout) -> None:
                 "the background process did not start", where=str(files.log), details=words[-5:]
             )
         time.sleep(POLL_S)
+
+
+# --- control --------------------------------------------------------------------------------------
+# Control a running dev cluster from another terminal, by files and signals.
+
+ANSWER_S = 10.0
+"""The time that a process has to react. A supervisor first ends its nodes."""
+
+
+def stop(layout: Layout) -> None:
+    """End the cluster, including the processes and containers that a killed supervisor has left."""
+    mark = processes.noted(layout.supervisor)
+    if mark is None or not _ends(mark):
+        left = end_all(layout.nodes())
+        if left:
+            say(f"ended {left_in_words(left)} that the cluster had left")
+    forget(layout)
+    say(f"stopped; `meshswarm dev --detach --data-dir {layout.root}` resumes it")
+
+
+def _ends(supervisor: Mark) -> bool:
+    """Ask the supervisor to end, and return whether it did. Otherwise it is killed."""
+    send(supervisor, signal.SIGTERM)
+    if processes.ended_within(supervisor, ANSWER_S):
+        return True
+    say(f"process {supervisor.pid} does not end; killing it")
+    send(supervisor, signal.SIGKILL)  # the kernel then kills its nodes
+    processes.ended_within(supervisor, ANSWER_S)
+    return False
+
+
+def aim(node: NodeFiles) -> Callable[[], None]:
+    """Return a function that kills the node with all its tasks at once, like the failure of a host.
+
+    :raises Conflict: if the node does not run.
+    """
+    mark, remains = _running(node), Remains(node)
+
+    def strike() -> None:
+        send(mark, signal.SIGKILL)
+        remains.end(remove=False)
+        processes.ended_within(mark, ANSWER_S)
+
+    return strike
+
+
+def start(layout: Layout, node: NodeFiles) -> None:
+    """Have the supervisor start the node.
+
+    :raises Unavailable: if the cluster does not run.
+    :raises Conflict: if the node runs.
+    :raises WaitTimedOut: if the supervisor does not answer.
+    """
+    supervisor = processes.noted(layout.supervisor)
+    if supervisor is None:
+        raise Unavailable(
+            "the cluster does not run, so its nodes cannot be started",
+            where=str(layout.root),
+            hint=f"meshswarm dev --detach --data-dir {layout.root}",
+        )
+    if processes.noted(node.mark) is not None:
+        raise Conflict(f"{node.name} runs already", hint="meshswarm dev status")
+    node.request.touch()
+    send(supervisor, signal.SIGUSR1)
+    deadline = time.monotonic() + ANSWER_S
+    while node.request.exists() or processes.noted(node.mark) is None:
+        if time.monotonic() > deadline:
+            raise WaitTimedOut(
+                f"{node.name} did not start within {ANSWER_S:g} s",
+                where=str(node.log),
+                details=node.last_words(),
+            )
+        time.sleep(POLL_S)
+
+
+def pause(node: NodeFiles) -> None:
+    """Freeze the node's process; raises `Conflict` if it does not run."""
+    send(_running(node), signal.SIGSTOP)
+
+
+def resume(node: NodeFiles) -> None:
+    """Let the node's process continue; raises `Conflict` if it is not frozen."""
+    mark = _running(node)
+    if processes.pulse(mark) is not Pulse.PAUSED:
+        raise Conflict(f"{node.name} is not paused", hint="meshswarm dev status")
+    send(mark, signal.SIGCONT)
+
+
+def _running(node: NodeFiles) -> Mark:
+    mark = processes.noted(node.mark)
+    if mark is None:
+        raise Conflict(f"{node.name} does not run", hint=f"meshswarm dev start {node.name}")
+    return mark

@@ -7,11 +7,11 @@ from typing import Annotated
 import typer
 
 from meshswarm.actions.services.names import in_project, refuse_undeployed
-from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.actions.volumes.survey import Survey, chosen_nodes, remove, survey
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.disks import pruning
-from meshswarm.cli.disks.prune_plan import REMOVED, Finding, listing
+from meshswarm.cli.disks.pruning import REMOVED, Finding, listing
 from meshswarm.cli.disks.volume_copies import ClusterVolumes, VolumeCopy
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.messages import say, say_notice

@@ -6,7 +6,7 @@ from typing import cast
 
 from attrs import Factory, define
 
-from meshswarm.cli.disks.prune_plan import size_cell
+from meshswarm.cli.disks.pruning import size_cell
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.control.colocation.groups import specs_in
 from meshswarm.ids import NodeId

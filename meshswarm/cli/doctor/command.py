@@ -19,6 +19,7 @@ from meshswarm.cli.nodes.node_home import require_linux, runs_nodes
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, terminal_width
 from meshswarm.cli.terminal.tables import hanging
+from meshswarm.contexts.connection import doubt_managers
 from meshswarm.contexts.files import (
     choice,
     config_home,
@@ -28,7 +29,6 @@ from meshswarm.contexts.files import (
     dev_contexts,
     named_contexts,
 )
-from meshswarm.contexts.known_managers import doubt_managers
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.reports.problems.folding import folded
 lazy from meshswarm.contexts.connection import context_for

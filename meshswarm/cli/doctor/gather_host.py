@@ -15,7 +15,6 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.actions.doctor.gather_engine import engine_facts
 from meshswarm.actions.doctor.host_checks import is_loopback
 from meshswarm.actions.doctor.host_facts import (
     CgroupFacts,
@@ -28,6 +27,7 @@ from meshswarm.actions.doctor.host_facts import (
     PeerFacts,
     PortUser,
     Question,
+    engine_facts,
 )
 from meshswarm.agent.files.files_dir import IN_MEMORY, file_system_of, home_of
 from meshswarm.agent.host_facts import addresses_towards
@@ -38,8 +38,7 @@ from meshswarm.mesh.name_resolution import LookupResult, look_up
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeRole
 from meshswarm.model.service import RuntimeKind
-from meshswarm.node.roster_file import RosterFile
-from meshswarm.node.start import StoredRoster, start_of
+from meshswarm.node.start import RosterFile, StoredRoster, start_of
 from meshswarm.pacing.wall_clock import is_clock_kept
 from meshswarm.settings import Settings, load_settings
 

@@ -1,7 +1,11 @@
 """`meshswarm git add|ls|inspect|keys|sync|pause|resume|rm`: deploy from git repositories."""
 
+import sys
 from collections.abc import Awaitable, Callable
+from enum import Enum
 from functools import partial
+from getpass import getpass
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -10,9 +14,13 @@ from meshswarm.actions.git import sources
 from meshswarm.actions.git.source_spec import SourceChange
 from meshswarm.actions.git.sources import keys_of, webhook_urls
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.git import add_options as given
 from meshswarm.cli.git import rows
-from meshswarm.cli.terminal.complete import complete_git_source, complete_git_stack
+from meshswarm.cli.terminal.complete import (
+    complete_git_source,
+    complete_git_stack,
+    complete_node,
+    complete_stack,
+)
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import (
@@ -24,6 +32,7 @@ from meshswarm.cli.terminal.options import (
     Stale,
     Timeout,
     options_of,
+    seconds_of,
 )
 from meshswarm.cli.terminal.output import (
     Listing,
@@ -36,8 +45,10 @@ from meshswarm.cli.terminal.output import (
 )
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
+from meshswarm.errors import Invalid
 from meshswarm.model.access import AccessRole
-from meshswarm.model.git_messages import MAX_CA_BYTES, MAX_TOKEN_BYTES, LoginChange
+from meshswarm.model.git import MAX_CA_BYTES, MAX_TOKEN_BYTES, POLL_S, LoginChange
+from meshswarm.model.powers import GRANTS
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.view import Table, View
 
@@ -62,21 +73,21 @@ def git() -> None:
 @app.command("add")
 def add(
     ctx: typer.Context,
-    url: given.Url,
-    name: given.Name = None,
-    branch: given.Branch = None,
-    paths: given.Paths = None,
-    poll: given.Poll = None,
-    mend: given.Mend = None,
-    build_on: given.BuildOn = None,
-    role: given.Role = None,
-    stacks: given.OtherStacks = None,
-    all_stacks: given.AllStacks = None,
-    powers: given.Powers = None,
-    token_file: given.TokenFile = None,
-    user: given.User = None,
-    ca_file: given.CaFile = None,
-    host_key: given.HostKey = None,
+    url: Url,
+    name: Name = None,
+    branch: Branch = None,
+    paths: Paths = None,
+    poll: Poll = None,
+    mend: Mend = None,
+    build_on: BuildOn = None,
+    role: Role = None,
+    stacks: OtherStacks = None,
+    all_stacks: AllStacks = None,
+    powers: Powers = None,
+    token_file: TokenFile = None,
+    user: User = None,
+    ca_file: CaFile = None,
+    host_key: HostKey = None,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
@@ -103,11 +114,11 @@ def add(
         all_stacks=all_stacks,
         powers=powers or (),
     )
-    token = given.content_of(token_file, "--token-file", MAX_TOKEN_BYTES)
+    token = content_of(token_file, "--token-file", MAX_TOKEN_BYTES)
     login = LoginChange(
         user=user or "",
         token=token.decode("utf-8-sig", errors="replace"),
-        ca=given.content_of(ca_file, "--ca-file", MAX_CA_BYTES),
+        ca=content_of(ca_file, "--ca-file", MAX_CA_BYTES),
         host_key=host_key or "",
     )
     options, wait_s = options_of(ctx, output), None if detach else timeout
@@ -286,3 +297,163 @@ def _show_after(options: Options, action: Callable[[Client], Awaitable[str]]) ->
         return rows.stacks(view, [sources.chosen_source(view, name)], now_ms())
 
     show(options, ask(options, run))
+
+
+# --- add options ----------------------------------------------------------------------------------
+# Define the options of `git add`, and read the files that they name.
+
+
+class SourceRole(Enum):
+    """The roles with which a source can deploy."""
+
+    DEPLOY = "deploy"
+    ADMIN = "admin"
+
+
+Url = Annotated[
+    str,
+    typer.Argument(
+        metavar="URL", help="The address of the repository, without a password or token."
+    ),
+]
+Name = Annotated[
+    str | None,
+    typer.Option(
+        "--name",
+        metavar="NAME",
+        help="The name of the source. It is needed to give a source another URL or branch.",
+        show_default="the repository's name",
+        autocompletion=complete_git_source,
+    ),
+]
+Branch = Annotated[
+    str | None,
+    typer.Option(
+        "--branch",
+        metavar="BRANCH",
+        help="Follow this branch.",
+        show_default="the server's default",
+    ),
+]
+Paths = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--path",
+        metavar="[STACK=]FOLDER",
+        help="Deploy this folder or Compose file as a stack, which is named after the folder "
+        "unless you name it. Repeat it for more stacks. Folders that you added before are kept.",
+        show_default="the top of the repository",
+    ),
+]
+Poll = Annotated[
+    float | None,
+    typer.Option(
+        "--poll",
+        metavar="DURATION",
+        help="Ask the server for new commits at this interval.",
+        parser=seconds_of,
+        show_default=f"{POLL_S:g}s",
+    ),
+]
+Mend = Annotated[
+    bool | None,
+    typer.Option(
+        "--mend/--no-mend",
+        help="Undo changes by hand, or only report them.",
+        show_default="no-mend",
+    ),
+]
+BuildOn = Annotated[
+    str | None,
+    typer.Option(
+        "--build-on",
+        metavar="NODE",
+        help="Build images on this node. Give an empty name to let the leader choose again.",
+        autocompletion=complete_node,
+    ),
+]
+Role = Annotated[
+    SourceRole | None,
+    typer.Option(
+        "--role",
+        help="The role with which commits are deployed. Whoever can push gets its rights.",
+        show_default="deploy",
+    ),
+]
+OtherStacks = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--stack",
+        metavar="STACK",
+        help="Also give the source the right to this stack, for example to join its networks. "
+        "Repeat it for more stacks.",
+        autocompletion=complete_stack,
+    ),
+]
+AllStacks = Annotated[
+    bool | None,
+    typer.Option(
+        "--all-stacks/--own-stacks",
+        help="Let the source change all stacks. --own-stacks limits it again, and drops the "
+        "rights of earlier --stack options.",
+        show_default="own-stacks",
+    ),
+]
+Powers = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--allow",
+        metavar="POWER",
+        help=f"Grant whoever can push this power over hosts: {', '.join(GRANTS)}. Repeat the "
+        "option for several. They replace earlier grants, so `--allow none` takes all back.",
+    ),
+]
+TokenFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--token-file",
+        metavar="FILE",
+        help="Log in over HTTPS with the token in this file. With -, read standard input.",
+    ),
+]
+User = Annotated[
+    str | None,
+    typer.Option("--user", metavar="USER", help="The user of the token, if the server checks it."),
+]
+CaFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--ca-file", metavar="FILE", help="Trust the authority in this PEM file for HTTPS."
+    ),
+]
+HostKey = Annotated[
+    str | None,
+    typer.Option(
+        "--host-key",
+        metavar="SHA256:...",
+        help="Accept the SSH server only if its host key has this fingerprint. If that key"
+        " changes, give its new fingerprint here.",
+        show_default="the keys at the first contact",
+    ),
+]
+
+
+def content_of(path: Path | None, option: str, most_bytes: int) -> bytes:
+    """Return the file without white space around it; nothing for None. Raises `Invalid`."""
+    if path is None:
+        return b""
+    try:
+        if str(path) != "-":
+            with path.open("rb") as file:
+                data = file.read(most_bytes + 1)
+        elif sys.stdin.isatty():
+            data = getpass(f"Paste the line for {option} (it is not shown): ").encode()
+        else:
+            data = sys.stdin.buffer.read(most_bytes + 1)
+    except OSError as error:  # the path is not quoted, since a user may give the token itself
+        raise Invalid(f"cannot read the file of {option}: {error.strerror}") from error
+    if len(data) > most_bytes:
+        raise Invalid(f"the file of {option} has more than {most_bytes:,} bytes")
+    if not data.strip():
+        raise Invalid(f"the file of {option} is empty")
+    return data.strip()

@@ -4,8 +4,7 @@ from collections.abc import Iterable, Sequence
 
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.formats.wording import age, listed
-from meshswarm.model.git import Folder, GitSource, SyncOutcome
-from meshswarm.model.git_messages import HOOKS, Keys
+from meshswarm.model.git import HOOKS, Folder, GitSource, Keys, SyncOutcome
 from meshswarm.reports import git as words
 from meshswarm.reports.explain.slots import is_down
 from meshswarm.reports.wording import instant

@@ -17,7 +17,7 @@ from meshswarm.actions.hosts.steps import SoftwareGoal
 from meshswarm.cli.terminal.messages import agrees, say, say_notice, say_wrapped
 from meshswarm.cli.terminal.options import Seconds, seconds_of
 from meshswarm.errors import Denied, Invalid, MeshswarmError
-from meshswarm.model.addresses import DEFAULT_POOL, check_pool
+from meshswarm.model.network import DEFAULT_POOL, check_pool
 
 
 def new_job(wheels: Path | None, *, docker: bool) -> HostsJob:

@@ -16,8 +16,8 @@ from meshswarm.cli.hosts.dialogue import agree, new_job, opened
 from meshswarm.cli.terminal.messages import say, say_notice, say_wrapped
 from meshswarm.cli.terminal.options import Options
 from meshswarm.contexts import named
+from meshswarm.contexts.connection import doubt_managers
 from meshswarm.contexts.files import choose, named_contexts, named_folder
-from meshswarm.contexts.known_managers import doubt_managers
 from meshswarm.contexts.line import context_in, context_of
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.formats.pasted_line import CONTEXT, decode

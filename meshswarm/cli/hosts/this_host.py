@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 from attrs import evolve
 
-from meshswarm.actions.hosts import checks, steps
+from meshswarm.actions.hosts import health, steps
 from meshswarm.actions.hosts.host import Host, Plan, refuse, words_of
 from meshswarm.actions.hosts.layout import DATA, HOME
 from meshswarm.actions.hosts.shell import Passwords, Shell
@@ -36,7 +36,7 @@ from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Options, options_of
 from meshswarm.contexts.connection import context_for
 from meshswarm.errors import Denied, Unavailable
-from meshswarm.node.roster_file import RosterFile
+from meshswarm.node.start import RosterFile
 from meshswarm.settings import AgentSection, Settings, load_settings
 from meshswarm.store.view import Table, View
 
@@ -54,9 +54,9 @@ def install(
     require_linux()
     job = new_job(wheels, docker=docker)
     host = Host(Shell(), Passwords(ask_password, job.tell))
-    refuse((host, reason) for reason in checks.against_install(host.facts, job.goal))
+    refuse((host, reason) for reason in health.against_install(host.facts, job.goal))
     planner = partial(steps.install, goal=job.goal)
-    warnings = [*checks.cautions(host.facts), *checks.docker_cautions(host.facts, job.goal)]
+    warnings = [*health.cautions(host.facts), *health.docker_cautions(host.facts, job.goal)]
     plan = Plan(steps={host.name: words_of(planner(host.facts))}, warnings=warnings)
     if agree(plan, yes=yes, dry_run=dry_run):
         host.carry_out(planner, job)

@@ -20,20 +20,19 @@ from meshswarm.cli.nodes.new_node import (
     address_of,
     place_of,
     refuse_beside_witness,
+    start_here,
     write_first,
 )
-from meshswarm.cli.nodes.start_node import start_here
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.pasted_argument import payload_of
 from meshswarm.cluster.members.join_token import token_in
 from meshswarm.contexts.new_cluster import write_node
 from meshswarm.errors import Conflict, Denied, KeyRefused, MeshswarmError
 from meshswarm.formats.pasted_line import JOIN_TOKEN
-from meshswarm.model.joining import JoinAnswer
+from meshswarm.model.roster import JoinAnswer
 from meshswarm.node import joining
 from meshswarm.settings import ClusterSection, PeerRow, load_settings
-lazy from meshswarm.node.roster_file import RosterFile
-lazy from meshswarm.node.start import StoredRoster, addresses_of, start_of
+lazy from meshswarm.node.start import RosterFile, StoredRoster, addresses_of, start_of
 
 PATIENCE_S = 15.0
 """How long `node join` tries to reach the managers."""

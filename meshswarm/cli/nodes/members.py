@@ -25,15 +25,13 @@ from meshswarm.cli.terminal.options import (
 )
 from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.rows import effects
-from meshswarm.contexts.connection import context_for
-from meshswarm.contexts.known_managers import doubt_managers
+from meshswarm.contexts.connection import context_for, doubt_managers
 from meshswarm.contexts.line import is_node_file
 from meshswarm.model.node import NodeRole
 from meshswarm.node.leave_request import ask_to_leave
 from meshswarm.settings import load_settings
 lazy from meshswarm.actions.hosts.uninstall import pools_left
-lazy from meshswarm.node.roster_file import RosterFile
-lazy from meshswarm.node.start import start_of
+lazy from meshswarm.node.start import RosterFile, start_of
 
 WAIT_S = Seconds(120)
 """How long these commands wait by default."""

@@ -16,7 +16,7 @@ from typing import Annotated, Protocol
 import typer
 from attrs import field, frozen
 
-from meshswarm.cli.dev import control
+from meshswarm.cli.dev import run
 from meshswarm.cli.nodes.joining import PATIENCE_S, write_member
 from meshswarm.cli.nodes.new_node import Place
 from meshswarm.cli.nodes.node_home import require_linux
@@ -24,8 +24,7 @@ from meshswarm.cli.terminal.arguments import DataDir
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cluster.members.join_token import token_in
 from meshswarm.dev import layout as layouts
-from meshswarm.dev.hosts import Remains
-from meshswarm.dev.layout import Layout, NodeFiles
+from meshswarm.dev.layout import Layout, NodeFiles, Remains
 from meshswarm.errors import Conflict, Invalid, MeshswarmError
 from meshswarm.formats.pasted_line import JOIN_TOKEN, decode
 from meshswarm.node import process_files as processes
@@ -124,7 +123,7 @@ class DevHosts:
             if not node.state.exists():
                 _join(node, request)
             if processes.noted(node.mark) is None:
-                control.start(layout, node)
+                run.start(layout, node)
 
     def remove(self, request: Request) -> None:
         """End the node with its tasks, and delete its folder."""
@@ -134,7 +133,7 @@ class DevHosts:
                 return
             if node.config.exists():
                 with suppress(Conflict):  # a node ends by itself once it learns of its removal
-                    control.aim(node)()
+                    run.aim(node)()
                 Remains(node).end(remove=True)
                 node.config.unlink()
             with suppress(FileNotFoundError):

@@ -16,7 +16,7 @@ from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import find_project, load_with
 from meshswarm.actions.stacks.selection import part_of, scaled, selected
 from meshswarm.cli.contexts.connection import ask
-from meshswarm.cli.logs.stream import NoColor, NoPrefix, print_logs
+from meshswarm.cli.logs import NoColor, NoPrefix, print_logs
 from meshswarm.cli.project.choice import SomeServices
 from meshswarm.cli.stacks.deploy import DryRun, NoSnapshot, Replace, show_changes
 from meshswarm.cli.stacks.ending import refusals_reported, reported

@@ -9,7 +9,7 @@ from attrs import evolve
 from meshswarm.actions.services.names import full_name
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.lazy import defer
-from meshswarm.cli.logs.stream import (
+from meshswarm.cli.logs import (
     LogFollow,
     LogGrep,
     LogSince,
@@ -124,7 +124,7 @@ def logs(
     ask(options, lambda client: print_logs(client, options, request))
 
 
-defer(app, "events", "meshswarm.cli.events.commands:service_events")
+defer(app, "events", "meshswarm.cli.events:service_events")
 
 
 @app.command("scale")

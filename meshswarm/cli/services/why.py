@@ -10,7 +10,7 @@ import typer
 from meshswarm.actions.checks.network_warnings import service_warnings
 from meshswarm.actions.services.names import full_name
 from meshswarm.actions.vitals import requests_now, requests_row
-from meshswarm.actions.waiting.crash_output import last_lines
+from meshswarm.actions.waiting.wait import last_lines
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import folder_of, services_in, stack_of
 from meshswarm.cli.terminal.complete import complete_service_or_job
@@ -30,11 +30,17 @@ from meshswarm.reports.explain.ways_out import without_ways
 from meshswarm.reports.managers import fenced_sentences
 from meshswarm.reports.plain import plain
 from meshswarm.reports.problems.listing import problems_in
-from meshswarm.reports.problems.measures import Measures
-from meshswarm.reports.problems.problem import Problem, problem_row
-from meshswarm.reports.why import IN_SUMMARY, Exit, SlotReport, WhyReport, concerning, why_node
+from meshswarm.reports.problems.problem import Measures, Problem, problem_row
+from meshswarm.reports.why import (
+    IN_SUMMARY,
+    Exit,
+    SlotReport,
+    WhyReport,
+    concerning,
+    why_job,
+    why_node,
+)
 from meshswarm.reports.why import why as explain
-from meshswarm.reports.why_job import why_job
 from meshswarm.store.handlers.services import is_of_job
 from meshswarm.store.view import View
 

@@ -8,7 +8,7 @@ import typer
 
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.lazy import defer
-from meshswarm.cli.logs.stream import (
+from meshswarm.cli.logs import (
     LogFollow,
     LogGrep,
     LogSince,

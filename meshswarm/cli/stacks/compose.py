@@ -16,9 +16,9 @@ from meshswarm.cli.stacks.project import EnvFiles, File, Files, Name, Profiles
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, show, show_document
-from meshswarm.compose.attributes.attribute import Attribute, Support
+from meshswarm.compose.attributes.notation import Attribute, Support
 from meshswarm.compose.attributes.table import TABLE
-from meshswarm.compose.convert.profiles import ALL
+from meshswarm.compose.convert.dependencies import ALL
 from meshswarm.compose.diagnostics import Report
 from meshswarm.compose.load import check, resolved
 from meshswarm.compose.resolved.canonical import config_of, for_json

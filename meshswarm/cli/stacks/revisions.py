@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.stacks.addresses import addresses_of
-from meshswarm.actions.stacks.revision_changes import differences
+from meshswarm.actions.stacks.changes import differences
+from meshswarm.actions.stacks.report import addresses_of
 from meshswarm.actions.stacks.revisions import HISTORY, number_of, secrets_in_words
 from meshswarm.actions.stacks.rollback import plan_rollback, roll_back
 from meshswarm.actions.waiting.wait import TABLES
@@ -22,8 +22,8 @@ from meshswarm.cli.terminal.output import Column, Listing, Row, show_document
 from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client
 from meshswarm.errors import Denied, NotFound
-from meshswarm.formats.plain_text import plain_line
 from meshswarm.formats.text_codes import without_output
+from meshswarm.formats.wording import plain_line
 from meshswarm.model.git import SHORT_COMMIT
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.reports.git import outcome_remark

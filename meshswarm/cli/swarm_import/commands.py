@@ -11,11 +11,10 @@ import typer
 from meshswarm.agent.runtimes.docker.swarm_reading import SwarmObjects, read_swarm
 from meshswarm.api.docker.bodies import conformed
 from meshswarm.api.docker.specs.shape import SERVICE
-from meshswarm.cli.swarm_import.service import Json
-from meshswarm.cli.swarm_import.stack import StackFile, project_name, stack_of
+from meshswarm.cli.swarm_import.compose_file import Json, StackFile, project_name, stack_of
 from meshswarm.cli.terminal.messages import say
+from meshswarm.cli.terminal.output import write_yaml
 from meshswarm.cli.terminal.whole_file import check_target, written
-from meshswarm.cli.terminal.yaml_documents import write_yaml
 from meshswarm.compose.load import load
 from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.features.builds.agent.client_engine import use_docker_context

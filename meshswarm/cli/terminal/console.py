@@ -8,7 +8,7 @@ from rich.console import Console, ConsoleOptions, RenderableType
 from rich.segment import Segment
 
 from meshswarm.cli.terminal.plain_streams import unfiltered
-from meshswarm.formats.plain_text import plain_text
+from meshswarm.formats.wording import plain_text
 
 
 class PlainConsole(Console):

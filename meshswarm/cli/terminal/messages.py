@@ -8,7 +8,7 @@ from typing import TextIO
 from meshswarm.actions.events import Event, Level, Notice
 from meshswarm.cli.terminal.tables import wrapped_message
 from meshswarm.errors import Invalid, MeshswarmError
-from meshswarm.formats.plain_text import plain_text
+from meshswarm.formats.wording import plain_text
 
 
 def accept_any_text() -> None:

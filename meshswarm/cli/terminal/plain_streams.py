@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from typing import TextIO, cast
 
-from meshswarm.formats.plain_text import plain_text
+from meshswarm.formats.wording import plain_text
 
 
 class _PlainStream:

@@ -11,8 +11,7 @@ from collections.abc import Sequence
 from meshswarm.cli.tasks.task_list import as_int, task_row
 from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.control.scheduling.filters import addresses_of
-from meshswarm.control.services.replica_counts import replicas_of
-from meshswarm.control.services.slots import slots_of
+from meshswarm.control.services.slots import replicas_of, slots_of
 from meshswarm.ids import NodeId
 from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import Node, NodeRole

@@ -91,8 +91,8 @@ def forget(
     act(options_of(ctx, output), action, "meshswarm volume ls")
 
 
-defer(app, "move", "meshswarm.cli.volume_transfers.commands:move")
-defer(app, "moves", "meshswarm.cli.volume_transfers.commands:moves")
+defer(app, "move", "meshswarm.cli.volume_transfers:move")
+defer(app, "moves", "meshswarm.cli.volume_transfers:moves")
 defer(app, "takeover", "meshswarm.cli.volumes.standby:takeover")
 defer(app, "backup", "meshswarm.cli.volume_backups.commands:backup")
 defer(app, "restore", "meshswarm.cli.volume_backups.commands:restore")

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.standby.copies import read_retained, remove_retained, retained_data
+from meshswarm.actions.standby.takeovers import read_retained, remove_retained, retained_data
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.listing import Filters, Watch, show_listings
 from meshswarm.cli.terminal.messages import confirm, say

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.backups import failback
+from meshswarm.actions.backups import copies
 from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.standby import snapshots, takeovers
 from meshswarm.cli.contexts.connection import ask
@@ -16,7 +16,7 @@ from meshswarm.cli.terminal.options import WAIT_S, Detach, Format, Output, Timeo
 from meshswarm.cli.terminal.output import Column, Listing, Row, show
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import effects
-from meshswarm.cli.volume_transfers.commands import Volume
+from meshswarm.cli.volume_transfers import Volume
 from meshswarm.client import Client
 from meshswarm.features.backup.decide.copies import snapshot_name
 from meshswarm.model.standby import KeptSnapshot, VolumeGroup
@@ -64,9 +64,9 @@ def takeover(
     options = options_of(ctx, output)
     volume, wait_s = volume_meant(options, volume), None if detach else timeout
     if back:
-        way = ask(options, partial(failback.plan_failback, volume=volume))
+        way = ask(options, partial(copies.plan_failback, volume=volume))
         confirm(way.loss, "Go back?", yes=yes)
-        action = partial(failback.fail_back, plan=way, wait_s=wait_s)
+        action = partial(copies.fail_back, plan=way, wait_s=wait_s)
     else:
         plan = ask(options, partial(takeovers.plan_takeover, volume=volume))
         confirm(plan.loss, "Take over?", yes=yes)

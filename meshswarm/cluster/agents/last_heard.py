@@ -7,7 +7,9 @@ once what the old one knew. Managers never pass on the reports of others, so an 
 younger by travelling in circles.
 """
 
-from collections.abc import Iterable, Mapping
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
 
 from attrs import Factory, frozen
 
@@ -139,4 +141,108 @@ class LastHeard:
             incarnations=dict(self._incarnations),
             doubted=frozenset(n for n, at in self._doubts.items() if at >= latest.get(n, now)),
             leading_ms=0 if leading_since is None else int(1_000 * (now - leading_since)),
+        )
+
+
+# --- awake clock ----------------------------------------------------------------------------------
+# Provide a clock that stops while this process cannot run.
+#
+# A manager whose event loop was stuck, or that was stopped for a while, finds all heartbeats of
+# that time unread in its sockets. By a normal clock, every node would have been silent, and the
+# manager would give them all up. (This is the idea of "local health" in Lifeguard, HashiCorp 2017.)
+
+TICK_S = 0.1
+
+LATE_S = 0.25
+"""How late a tick may come. Time beyond that does not count, because the process was not awake."""
+
+
+class AwakeClock:
+    """A clock in seconds that never goes back. Call `ticked` every `TICK_S`."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._ticked_at = clock()
+        self._asleep_s = 0.0
+
+    def now(self) -> float:
+        """Return the seconds of a monotonic clock, without the time when this process was not
+        awake."""
+        return min(self._clock(), self._ticked_at + TICK_S + LATE_S) - self._asleep_s
+
+    def ticked(self) -> None:
+        """Note that the process is awake."""
+        now = self._clock()
+        self._asleep_s += max(0.0, now - self._ticked_at - TICK_S - LATE_S)
+        self._ticked_at = now
+
+    async def run(self) -> None:
+        """Tick until cancelled."""
+        while True:
+            self.ticked()
+            await asyncio.sleep(TICK_S)
+
+
+# --- heartbeat vouching ---------------------------------------------------------------------------
+# Track which heartbeats of agents the leader knows of. A manager may confirm only these.
+#
+# An agent stops tasks with `stop_after` when no manager has confirmed its heartbeats for some time.
+# The leader replaces these tasks after a longer time without news of the node. Both times must
+# start at the same heartbeat. So a manager does not confirm the last heartbeat that it heard, but
+# the last one that the leader knows of. That is the last heartbeat before a report that the leader
+# has acknowledged. Otherwise a task might run twice if messages between two managers arrive in one
+# direction only.
+#
+# Times are milliseconds of a monotonic clock given by the caller. Pure, without side effects.
+
+MAX_REPORTS = 64
+"""How many reports may wait for the leader's acknowledgement. Older ones count as lost."""
+
+MAX_BEATS = 32
+"""How many recent heartbeats are kept of each agent."""
+
+
+class HeartbeatVouching:
+    """Tracks the reports of one manager, and the heartbeats that it has heard."""
+
+    def __init__(self, me: NodeId) -> None:
+        self._me = me
+        self._sequence = 0
+        self._reports: deque[tuple[int, int]] = deque(maxlen=MAX_REPORTS)
+        self._known: dict[NodeId, int] = {}
+        """For each other manager, the time of the last report that it has acknowledged."""
+        self._heartbeats: dict[NodeId, deque[tuple[int, int]]] = {}
+
+    def reporting(self, now_ms: int) -> int:
+        """Note a new report of everything heard until now. Returns its number."""
+        self._sequence += 1
+        self._reports.append((self._sequence, now_ms))
+        return self._sequence
+
+    def confirmed(self, leader: NodeId, sequence: int) -> None:
+        """Note that a leader has this report."""
+        for number, at_ms in self._reports:
+            if number == sequence:
+                self._known[leader] = max(at_ms, self._known.get(leader, at_ms))
+
+    def heard(self, node_id: NodeId, heartbeat: int, now_ms: int) -> None:
+        """Note a heartbeat with this number."""
+        if node_id in self._heartbeats or len(self._heartbeats) < MAX_NODES:
+            heartbeats = self._heartbeats.setdefault(node_id, deque(maxlen=MAX_BEATS))
+            heartbeats.append((heartbeat, now_ms))
+
+    def forget(self, node_id: NodeId) -> None:
+        """Forget a node whose session has ended. A new process of the node numbers its heartbeats
+        anew."""
+        self._heartbeats.pop(node_id, None)
+
+    def vouched(self, node_id: NodeId, leader: NodeId | None) -> int:
+        """Return the agent's newest heartbeat that the present leader knows of; 0 if there is
+        none."""
+        if leader is None:
+            return 0
+        until_ms = None if leader == self._me else self._known.get(leader, -1)
+        heartbeats = self._heartbeats.get(node_id, ())
+        return max(
+            (n for n, at_ms in heartbeats if until_ms is None or at_ms <= until_ms), default=0
         )

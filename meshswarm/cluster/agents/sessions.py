@@ -15,10 +15,8 @@ import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 
-from meshswarm.cluster.agents.heartbeat_vouching import HeartbeatVouching
-from meshswarm.cluster.agents.last_heard import HeardReport, LastHeard
+from meshswarm.cluster.agents.last_heard import HeardReport, HeartbeatVouching, LastHeard
 from meshswarm.cluster.agents.route_feed import RouteFeed
-from meshswarm.cluster.agents.twins import Twins
 from meshswarm.cluster.change_feed import Watch
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
@@ -26,18 +24,22 @@ from meshswarm.cluster.keys.registry_logins import RegistryLogins
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.control.nodes.kept_tasks import why_node_stays
-from meshswarm.errors import Denied, Invalid, NotFound, Unavailable
+from meshswarm.control.nodes.liveness import LivenessPolicy
+from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound, Unavailable
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, Version
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import NODES, Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
+from meshswarm.mesh.shared_state import refused_twin
 from meshswarm.model.file import FileKind, FileUse
+from meshswarm.model.node import Node, NodeRole
 from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments, SessionHello
 from meshswarm.store.commands import RegisterNode
 from meshswarm.store.handlers.files import is_for
 from meshswarm.store.versions import too_old
+from meshswarm.store.view import View
 
 log = logging.getLogger("meshswarm.sessions")
 
@@ -371,3 +373,81 @@ def _loop_ms() -> int:
     """Return the event loop's time in ms. Unlike `AwakeClock`, it includes the time when this
     process was not awake."""
     return int(1_000 * asyncio.get_running_loop().time())
+
+
+# --- twins ----------------------------------------------------------------------------------------
+# Refuse a copy of a node while the original is connected to another manager.
+#
+# If both dial the same manager, the mesh refuses the copy: see `mesh.listener`.
+
+LIVES = "session.lives"
+
+LIVES_S = 1.0
+"""How long a manager waits for a node's answer when another manager asks whether the node is
+alive."""
+
+UNREPORTED_S = 0.5
+"""How long to wait for a manager that has not reported the node's session. A frozen one must not
+hold up a restarted node until it counts as down."""
+
+REDIAL_S = 1.2
+"""How long running workers take to connect to a manager that has started again."""
+
+
+class Twins:
+    """Asks the other managers about older processes of a node, and answers their questions."""
+
+    def __init__(
+        self, endpoint: Endpoint, heard: LastHeard, view: Callable[[], View], policy: LivenessPolicy
+    ) -> None:
+        self._endpoint = endpoint
+        self._heard = heard
+        self._view = view
+        self._now = asyncio.get_running_loop().time
+        self._redialed_at = self._now() + min(REDIAL_S, 0.6 * policy.suspect_ms / 1_000)
+        endpoint.fence_by(self.registered)
+        endpoint.on_call(LIVES, self._lives, roles={PeerRole.MANAGER})
+
+    def registered(self, node_id: NodeId) -> int:
+        """Return the node's incarnation in this manager's state. Older processes are replaced."""
+        node = self._view().nodes.get(node_id)
+        return node.incarnation if node else 0
+
+    async def refuse(self, node: Node, incarnation: int, others: Sequence[Peer]) -> None:
+        """Raise `Conflict` if one of these managers hears an older process of the node.
+
+        All are asked, because that process may have a new session, or none at the moment.
+        """
+        if node.role is NodeRole.WORKER and self._now() < self._redialed_at:
+            await asyncio.sleep(self._redialed_at - self._now())
+        managers = [peer for peer in others if peer.id != node.id]
+        async with asyncio.TaskGroup() as group:
+            asked = {
+                peer: group.create_task(self._ask(peer, node, incarnation)) for peer in managers
+            }
+        for manager, answer in asked.items():
+            if answer.result():
+                self._endpoint.refuse(node.id, node.incarnation)
+                raise refused_twin(node.name, manager.name)
+
+    async def _ask(self, manager: Peer, node: Node, incarnation: int) -> bool:
+        is_reported = self._heard.server_of(node.id) == manager.id
+        timeout_s = 2 * LIVES_S if is_reported else UNREPORTED_S
+        try:
+            link, asked = self._endpoint.link(manager), [node.id, incarnation]
+            if not is_reported and not link.is_up:
+                return False
+            reply = await link.call(Lane.CONTROL, LIVES, asked, timeout_s=timeout_s)
+        except MeshswarmError as error:  # a lost manager must not keep nodes from restarting
+            log.info("cannot ask %s whether %s lives: %s", manager.name, node.name, error.message)
+            return False
+        return reply.body is True
+
+    async def _lives(self, request: Request) -> Reply:
+        """Return whether an older process of the node is connected here and answers. The new
+        process does not count, although it may connect before or during the wait."""
+        match request.body:
+            case [str() as node_id, int() as incarnation]:
+                return Reply(await self._endpoint.lives(NodeId(node_id), LIVES_S, incarnation))
+            case _:
+                raise Invalid("the request must name a node")

@@ -25,7 +25,7 @@ from meshswarm.mesh.peers import EVERYONE, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
 from meshswarm.model.access import Access
 from meshswarm.model.file import FileKind
-from meshswarm.model.image_messages import DAMAGED
+from meshswarm.model.image import DAMAGED
 from meshswarm.store.command_access import Touched, check_command, check_stacks
 from meshswarm.store.commands import Command, RegisterNode, ReportTasks, decode_command, group_of
 from meshswarm.store.feed import Delta, delta_of, shares_of
@@ -42,7 +42,7 @@ from meshswarm.store.topics.nodes import (
     ReportSymptoms,
 )
 from meshswarm.store.topics.standby import GroupReport
-from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
+from meshswarm.store.topics.volumes import ClaimTransfer, ReportTransfer
 from meshswarm.store.versions import too_old
 from meshswarm.store.view import Key, Table, View
 from meshswarm.store.view_encoding import framed, view_slices

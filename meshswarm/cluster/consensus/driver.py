@@ -13,11 +13,9 @@ from functools import partial
 from itertools import islice
 
 from meshswarm.cluster.change_feed import ChangeFeed
-from meshswarm.cluster.consensus.apply_thread import ApplyThread
 from meshswarm.cluster.consensus.delayed_sends import DelayedSends
-from meshswarm.cluster.consensus.early_apply import EarlyApply
-from meshswarm.cluster.consensus.election_notes import ElectionNotes
-from meshswarm.cluster.consensus.leader_fitness import LeaderFitness
+from meshswarm.cluster.consensus.early_apply import ApplyThread, EarlyApply
+from meshswarm.cluster.consensus.leader_fitness import ElectionNotes, LeaderFitness
 from meshswarm.cluster.consensus.loss_notes import INCOMPLETE, LossNotes
 from meshswarm.cluster.consensus.state_hash import RollingHash
 from meshswarm.cluster.journal.journal import Journal, JournalWrite

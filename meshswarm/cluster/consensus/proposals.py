@@ -11,9 +11,8 @@ from collections.abc import Callable, Sequence
 
 import attrs
 
-from meshswarm.cluster.agreed_clock import HostClocks
 from meshswarm.cluster.consensus.driver import NOT_CONFIRMED, Driver, unconfirmed
-from meshswarm.cluster.log_clock import LogClock
+from meshswarm.cluster.log_clock import HostClocks, LogClock
 from meshswarm.cluster.members.version_filter import VersionFilter
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.errors import (

@@ -1,17 +1,25 @@
 """Make a manager's Raft core from its recovered journal, and begin the first election."""
 
 import asyncio
+import logging
 import random
 from collections.abc import Callable
+from pathlib import Path
 
 from meshswarm.cluster.consensus.driver import Driver
-from meshswarm.cluster.journal.journal import Recovered
+from meshswarm.cluster.journal.journal import Journal, Recovered
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.cluster.settings import ClusterSettings
+from meshswarm.cluster.snapshots.files import here_to_stay, read_slices
 from meshswarm.ids import Index, NodeId
 from meshswarm.mesh.endpoint import Endpoint
+from meshswarm.raft.confchange import conf_after
 from meshswarm.raft.config import RaftConfig
 from meshswarm.raft.core import RaftCore
+from meshswarm.store.view import View
+from meshswarm.store.view_encoding import view_of_slices
+
+log = logging.getLogger("meshswarm.cluster")
 
 LOOK_S = 0.05
 """How often a new process checks which managers it can reach, until it knows a leader."""
@@ -69,3 +77,38 @@ async def seek_leader(driver: Driver, membership: Membership, endpoint: Endpoint
             driver.lost_contact(None)
             return
         await asyncio.sleep(LOOK_S)
+
+
+# --- recovered data -------------------------------------------------------------------------------
+# Read what a starting manager needs from its recovered journal.
+
+
+def log_damage(recovered: Recovered) -> None:
+    """Log the damage that the journal had, or its repairs."""
+    for note in recovered.notes:
+        log.warning("journal: %s", note)
+    if recovered.damage is not None:
+        log.error("journal: %s (%s)", recovered.damage.what, recovered.damage.where)
+
+
+def epoch_of(recovered: Recovered) -> int:
+    """Return the epoch of a manager's committed log."""
+    commit = recovered.hard_state.commit
+    snapshot = recovered.snapshot.meta.index if recovered.snapshot else 0
+    entries = (entry for entry in recovered.entries if snapshot < entry.index <= commit)
+    return conf_after(recovered.conf, entries).epoch
+
+
+def snapshot_view(journal: Journal, recovered: Recovered) -> View:
+    """Return the state in the newest snapshot; an empty one if there is none."""
+    if recovered.snapshot is None:
+        return View()
+    name = recovered.snapshot.name
+    slices = read_slices(journal.directory / str(name), name, journal.ring)
+    return view_of_slices(here_to_stay(slices))
+
+
+def last_written_ms(directory: Path) -> int:
+    """Return when a file of the journal was last written, by the host's clock; 0 if it has none."""
+    files = (path for path in directory.rglob("*") if path.is_file())
+    return max((file.stat().st_mtime_ns for file in files), default=0) // 1_000_000

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from attrs import evolve, frozen
 
-from meshswarm.cluster.consensus.divergence_note import read_note
+from meshswarm.cluster.consensus.divergence import read_note
 from meshswarm.cluster.journal.recovery import LOCK, MARK, OLD_DATABASE, Evidence, gather, stored
 from meshswarm.cluster.journal.scan import Contents, segment_numbers
 from meshswarm.cluster.journal.segments import log_bytes

@@ -23,17 +23,23 @@ from pathlib import Path
 
 from attrs import evolve, frozen
 
-from meshswarm.cluster.journal.disk import JournalDisk, free_bytes, is_full, translated
-from meshswarm.cluster.journal.files import JournalFiles, JournalWrite
+from meshswarm.cluster.journal.files import (
+    JournalDisk,
+    JournalFiles,
+    JournalWrite,
+    free_bytes,
+    is_full,
+    translated,
+)
 from meshswarm.cluster.journal.records import Head
 from meshswarm.cluster.journal.recovery import Damage, Opened, Recovered, open_directory
 from meshswarm.cluster.journal.renewal import Renewal
 from meshswarm.cluster.journal.segments import Log, log_bytes
 from meshswarm.cluster.snapshots.files import SnapshotName, Stored, prune_snapshots, write_snapshot
 from meshswarm.errors import Unavailable
-from meshswarm.formats.encryption.data_keys import NO_KEYS, DataKey, KeyRing
+from meshswarm.formats.encryption.key_file import NO_KEYS, DataKey, KeyRing
 from meshswarm.ids import ClusterId, Index, NodeId
-from meshswarm.pacing.thread_pace import unhurried
+from meshswarm.pacing.waiting import unhurried
 from meshswarm.raft.types import ConfState, Entry, SnapshotMeta
 
 __all__ = ["Damage", "Journal", "JournalWrite", "Recovered"]

@@ -22,7 +22,7 @@ from attrs import define, frozen
 
 from meshswarm.errors import Conflict, Corrupt
 from meshswarm.formats import codec
-from meshswarm.formats.encryption.data_keys import (
+from meshswarm.formats.encryption.key_file import (
     ID_BYTES,
     NO_KEYS,
     OVERHEAD_BYTES,

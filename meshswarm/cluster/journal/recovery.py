@@ -36,8 +36,7 @@ from meshswarm.cluster.snapshots.files import (
     remove_unfinished,
 )
 from meshswarm.errors import Conflict, Corrupt
-from meshswarm.formats.encryption.data_keys import NO_KEYS, DataKey, KeyRing
-from meshswarm.formats.encryption.key_file import KeyFile
+from meshswarm.formats.encryption.key_file import NO_KEYS, DataKey, KeyFile, KeyRing
 from meshswarm.formats.encryption.sealed_file import read_head
 from meshswarm.ids import ClusterId, Index, NodeId, Term
 from meshswarm.pacing import wall_clock

@@ -12,8 +12,7 @@ from pathlib import Path
 from typing import Protocol
 
 from meshswarm.cluster.journal.records import Segment, read_segment
-from meshswarm.cluster.journal.segment_copy import SegmentCopy, copy_segment
-from meshswarm.cluster.journal.segments import Log
+from meshswarm.cluster.journal.segments import Log, SegmentCopy, copy_segment
 from meshswarm.cluster.snapshots.files import SnapshotName, list_snapshots, renew_snapshot
 from meshswarm.errors import Conflict, Corrupt, Unavailable
 from meshswarm.formats.encryption.key_file import KeyFile

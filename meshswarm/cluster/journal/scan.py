@@ -27,7 +27,7 @@ from meshswarm.cluster.journal.records import (
     records_after,
 )
 from meshswarm.errors import Corrupt
-from meshswarm.formats.encryption.data_keys import NO_KEYS, KeyRing
+from meshswarm.formats.encryption.key_file import NO_KEYS, KeyRing
 from meshswarm.raft.types import Entry
 
 MAX_SEGMENT_BYTES = 512 << 20

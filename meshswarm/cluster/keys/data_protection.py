@@ -7,25 +7,43 @@ new managers can be locked too. It is on no disk and not in the log.
 
 import asyncio
 import logging
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
+from attrs import frozen
+
+from meshswarm import __version__
+from meshswarm.answers import LOCKED
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
 from meshswarm.cluster.journal.journal import Journal
-from meshswarm.cluster.journal.recovery import KEYS
-from meshswarm.cluster.keys.unlocking_clients import Admin, admins_of, save
+from meshswarm.cluster.journal.mark import read_mark
+from meshswarm.cluster.journal.records import Head
+from meshswarm.cluster.journal.recovery import KEYS, MARK
 from meshswarm.cluster.members.membership import Membership
-from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, Unavailable
-from meshswarm.formats.encryption.data_keys import DataKey
-from meshswarm.formats.encryption.key_file import KeyFile, read_record, wrapping_key
+from meshswarm.cluster.settings import ClusterSettings
+from meshswarm.errors import (
+    Conflict,
+    Corrupt,
+    Denied,
+    Invalid,
+    MeshswarmError,
+    NotFound,
+    Unavailable,
+)
+from meshswarm.formats import codec
+from meshswarm.formats.durable_file import replace_file
+from meshswarm.formats.encryption.key_file import DataKey, KeyFile, read_record, wrapping_key
 from meshswarm.mesh.endpoint import Endpoint
-from meshswarm.mesh.peers import Lane, PeerRole
+from meshswarm.mesh.peers import EVERYONE, Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.access import Access
 from meshswarm.pacing import wall_clock
 from meshswarm.pacing.waiting import wait_at_most
+from meshswarm.raft.types import HardState
 from meshswarm.store.commands import encode_command
-from meshswarm.store.topics.locks import LockCluster
+from meshswarm.store.topics.cluster import LockCluster
 from meshswarm.store.view import Table
 
 log = logging.getLogger("meshswarm.cluster")
@@ -223,3 +241,128 @@ class DataProtection:
         if self.needs_key is not None and admins != self._saved:
             await asyncio.to_thread(save, self._journal.directory, admins)
             self._saved = admins
+
+
+# --- unlocking clients ----------------------------------------------------------------------------
+# Remember the admins of the cluster beside a locked manager's data.
+#
+# Clients are part of the replicated state, which a locked manager cannot read. Without this file,
+# nobody could connect to it and unlock it. It has names and public keys only.
+
+FILE = "admins"
+
+
+@frozen(kw_only=True)
+class Admin:
+    """A client that may do everything."""
+
+    name: str
+    public_key: bytes
+
+
+def admins_of(peers: Iterable[Peer]) -> tuple[Admin, ...]:
+    """Return the admins among these peers, by name."""
+    clients = (peer for peer in peers if peer.role is PeerRole.CLIENT and peer.access == Access())
+    admins = (Admin(name=client.name, public_key=client.public_key) for client in clients)
+    return tuple(sorted(admins, key=lambda admin: admin.name))
+
+
+def save(directory: Path, admins: tuple[Admin, ...]) -> None:
+    """Replace the file in this directory, durably. Raises `OSError`."""
+    replace_file(directory / FILE, codec.encode(admins, tuple[Admin, ...]))
+
+
+def load(directory: Path) -> tuple[Peer, ...]:
+    """Return the admins in the file; nobody if there is no readable file."""
+    try:
+        data = (directory / FILE).read_bytes()
+        admins = codec.decode(data, tuple[Admin, ...], lenient=True)
+    except OSError, codec.Undecodable:
+        return ()
+    return tuple(
+        Peer(name=admin.name, role=PeerRole.CLIENT, public_key=admin.public_key) for admin in admins
+    )
+
+
+# --- locked manager -------------------------------------------------------------------------------
+# Stand in for a locked manager until somebody brings the unlock key.
+#
+# The manager's data cannot be read without that key, so this part only tells its status and takes
+# the key. The agent of the node works meanwhile, with other managers.
+
+UNLOCK = "unlock"
+"""The call that brings the unlock key."""
+
+ANSWER_S = 0.1
+"""The time between the answer and `on_unlocked`, which ends the connection to the client."""
+
+
+class LockedManager:
+    """Answers the calls `status` and `unlock`. `on_unlocked` is called with the right key."""
+
+    def __init__(
+        self,
+        name: str,
+        directory: Path,
+        settings: ClusterSettings,
+        endpoint: Endpoint,
+        on_unlocked: Callable[[bytes], None],
+    ) -> None:
+        self._name = name
+        self._directory = directory
+        self._settings = settings
+        self._endpoint = endpoint
+        self._on_unlocked = on_unlocked
+        record = read_record(directory / KEYS)
+        self._key_id = None if record is None else record.wrapped_by.hex()
+        endpoint.answer_as_locked()
+        endpoint.on_call("status", self._tell_status, roles=EVERYONE)
+        endpoint.on_call(UNLOCK, self._unlock, roles={PeerRole.CLIENT})
+        log.warning("this manager is locked: it waits for `meshswarm cluster unlock`")
+
+    async def _unlock(self, request: Request) -> Reply:
+        match request.payloads:
+            case (bytes() as unlock_key,) if len(unlock_key) == UNLOCK_KEY_BYTES:
+                pass
+            case _:
+                raise Invalid(f"an unlock key has {UNLOCK_KEY_BYTES} bytes")
+        wrapping = wrapping_key(unlock_key)
+        try:
+            await asyncio.to_thread(KeyFile.open, self._directory / KEYS, wrapping)
+        except Denied as error:
+            raise Denied(
+                f"{self._name} was locked with another unlock key",
+                hint="use the key that was valid when this manager stopped",
+            ) from error
+        log.info("unlocked by %s", request.peer.name)
+        loop = asyncio.get_running_loop()
+        loop.call_later(ANSWER_S, self._on_unlocked, unlock_key)
+        return Reply(key_id_of(unlock_key))
+
+    async def _tell_status(self, request: Request) -> Reply:
+        """Return the status, as far as it is known without the data."""
+        head = await asyncio.to_thread(self._head)
+        hard: HardState = head.hard_state
+        return Reply(
+            {
+                "name": self._name,
+                "id": self._endpoint.id,
+                "version": __version__,
+                "raft_state": LOCKED,
+                "term": hard.term,
+                "last_index": head.last_index,
+                "commit_index": hard.commit,
+                "applied_index": 0,
+                "heartbeat_ms": self._settings.heartbeat_ms,
+                "election_timeout_ms": self._settings.election_timeout_ms,
+                "mesh": dict(self._endpoint.counters()),
+                "unlock_key": self._key_id,
+            }
+        )
+
+    def _head(self) -> Head:
+        try:
+            mark = read_mark(self._directory / MARK)
+        except Corrupt, OSError:  # which the manager will judge once it is unlocked
+            mark = None
+        return Head() if mark is None else mark.head

@@ -26,7 +26,7 @@ from meshswarm.model.registry import (
     registry_of,
     sealed_name,
 )
-from meshswarm.store.lookups.registries import engine_nodes, pulls_from
+from meshswarm.store.lookups.images import asking_nodes, pulls_from
 from meshswarm.store.view import View
 
 
@@ -71,7 +71,7 @@ class RegistryLogins:
         is_due = host in view.registry_logins and (
             node_id in managers
             or pulls_from(view, node_id, host)
-            or not any(node.id in managers for node in engine_nodes(view))
+            or not any(node.id in managers for node in asking_nodes(view))
         )
         login = self._opened(view, host) if is_due else ()
         return await self._link_to(node_id).call(DIGEST, image, login, timeout_s=2 * ASK_S)

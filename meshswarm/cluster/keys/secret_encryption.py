@@ -29,10 +29,9 @@ from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.alert import SEALED_RECEIVER
 from meshswarm.model.backup import SEALED_REPOSITORY
-from meshswarm.model.config import Config
-from meshswarm.model.docker_swarm import SEALED_TOKEN
+from meshswarm.model.docker_objects import SEALED_TOKEN
 from meshswarm.model.entry import SEALED_ACCOUNT, SEALED_CERTIFICATE
-from meshswarm.model.file import FileKind, KeptFile, Secret, SecretsKey
+from meshswarm.model.file import Config, FileKind, KeptFile, Secret, SecretsKey
 from meshswarm.model.git import SEALED_LOGIN
 from meshswarm.model.registry import SEALED_PREFIX
 from meshswarm.store.commands import Command, PutSecretsKey

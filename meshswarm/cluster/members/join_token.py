@@ -14,8 +14,8 @@ from meshswarm.formats.pasted_line import JOIN_TOKEN, encode
 from meshswarm.ids import digest_id
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
-from meshswarm.model.joining import SECRET_BYTES, digest_of
 from meshswarm.model.node import NodeRole
+from meshswarm.model.roster import SECRET_BYTES, digest_of
 from meshswarm.store.topics.members import PutJoinToken
 
 KEY_BYTES = 32

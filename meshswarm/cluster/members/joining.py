@@ -3,26 +3,26 @@
 import asyncio
 import hmac
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from attrs import frozen
+
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
-from meshswarm.cluster.members import first_tokens
-from meshswarm.cluster.members.membership import Membership
-from meshswarm.cluster.members.rosters import roster_of
-from meshswarm.errors import Conflict, Denied, Invalid, Unavailable
+from meshswarm.cluster.members.membership import Membership, roster_of
+from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, Unavailable
 from meshswarm.formats import codec
+from meshswarm.formats.durable_file import replace_file
 from meshswarm.ids import ClusterId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import NODES, PeerRole
 from meshswarm.mesh.requests import Reply, Request
-from meshswarm.model.joining import JOIN, JoinAnswer, JoinRequest, digest_of
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
-from meshswarm.model.roster import Roster
-from meshswarm.store.topics.members import JoinCluster, NewMember
+from meshswarm.model.roster import JOIN, JoinAnswer, JoinRequest, Roster, digest_of
+from meshswarm.store.topics.members import JoinCluster, NewMember, PutJoinToken
 from meshswarm.store.versions import managers_know
 from meshswarm.store.view import View
 
@@ -61,7 +61,7 @@ class Joining:
 
     async def create_first_tokens(self, data_dir: Path) -> None:
         """Create the tokens that `cluster init` has printed, as soon as a leader is there."""
-        commands = first_tokens.load(data_dir)
+        commands = load(data_dir)
         while commands:
             try:
                 for command in commands:
@@ -70,7 +70,7 @@ class Joining:
             except Unavailable:
                 await asyncio.sleep(PAUSE_S)
             else:
-                first_tokens.forget(data_dir)
+                forget(data_dir)
                 break
         self._has_first_tokens.set()
         self.admit(self._driver.feed.view)
@@ -135,3 +135,44 @@ class Joining:
             ),
         )
         return Reply(None, (codec.encode(answer),))
+
+
+# --- first tokens ---------------------------------------------------------------------------------
+# Keep the first join tokens of a cluster until its first manager leads, and can create them.
+#
+# `meshswarm cluster init` prints the tokens before the node runs. The file holds their digests, not
+# their secrets.
+
+FILE = "first-tokens"
+
+
+@frozen
+class FirstTokens:
+    """The content of the file."""
+
+    commands: tuple[PutJoinToken, ...]
+
+
+def save(data_dir: Path, commands: Sequence[PutJoinToken]) -> None:
+    """Write the commands for the node's first start.
+
+    :raises MeshswarmError: if the file cannot be written.
+    """
+    try:
+        data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        replace_file(data_dir / FILE, codec.encode(FirstTokens(tuple(commands))))
+    except OSError as error:
+        raise MeshswarmError(f"cannot write: {error.strerror}", where=str(data_dir)) from error
+
+
+def load(data_dir: Path) -> tuple[PutJoinToken, ...]:
+    """Return the commands that wait for the first leader, and none if the cluster has them."""
+    try:
+        return codec.decode((data_dir / FILE).read_bytes(), FirstTokens).commands
+    except FileNotFoundError:
+        return ()
+
+
+def forget(data_dir: Path) -> None:
+    """Delete the file, after the commands were carried out."""
+    (data_dir / FILE).unlink(missing_ok=True)

@@ -1,19 +1,15 @@
-"""Keep leadership away from a witness, and let the witness observe the servers' links.
-
-A witness votes and keeps the whole log, but runs no tasks. It must be able to win an election: when
-a server is lost, the witness may be the only one left with the newest entries. It then brings the
-other server up to date, and transfers leadership to it (thesis section 3.10).
-"""
+"""Move leadership to the manager that suits it, and let a witness observe the servers."""
 
 import asyncio
+import itertools
 import logging
 import math
 from collections.abc import Callable, Mapping
 
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
-from meshswarm.cluster.members.membership import Membership
-from meshswarm.cluster.members.rosters import MANAGERS
+from meshswarm.cluster.members.membership import MANAGERS, Membership
+from meshswarm.control.nodes.conditions import better_leaders
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
@@ -21,11 +17,18 @@ from meshswarm.mesh.peers import Lane, Peer
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeState
 from meshswarm.model.node_condition import Symptoms
-from meshswarm.network.link_health import LinkHealth
+from meshswarm.network.outlook import LinkHealth
 from meshswarm.raft.status import RaftStatus
 from meshswarm.store.view import Table, View
 
 log = logging.getLogger("meshswarm.cluster")
+
+# --- witness --------------------------------------------------------------------------------------
+# Keep leadership away from a witness, and let the witness observe the servers' links.
+#
+# A witness votes and keeps the whole log, but runs no tasks. It must be able to win an election:
+# when a server is lost, the witness may be the only one left with the newest entries. It then
+# brings the other server up to date, and transfers leadership to it (thesis section 3.10).
 
 LOOK_S = 0.05
 """How often a witness that leads looks for a server that could take over."""
@@ -139,3 +142,21 @@ class LinkWatch:
         except MeshswarmError:
             return math.inf
         return now() - began
+
+
+# --- leader choice --------------------------------------------------------------------------------
+# Move leadership away from a manager with a bad link, which every decision would have to cross.
+
+CHOICE_S = 1.0
+"""The time between two checks of the leader."""
+
+
+async def leave_if_unhealthy(driver: Driver, proposals: Proposals) -> None:
+    """Keep leadership on a manager that is well, until cancelled."""
+    for attempt in itertools.count():
+        await asyncio.sleep(CHOICE_S)
+        if driver.core.leads and (successors := better_leaders(driver.feed.view, driver.core.id)):
+            try:
+                await proposals.hand_over_here(successors[attempt % len(successors)])
+            except MeshswarmError as error:
+                log.warning("leadership stays on a bad link: %s", error.message)

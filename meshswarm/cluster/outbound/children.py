@@ -17,7 +17,7 @@ from typing import Any
 
 from attrs import frozen
 
-from meshswarm.cluster.outbound.runner import running
+from meshswarm.cluster.outbound.command import running
 from meshswarm.errors import MeshswarmError, Unavailable, from_wire
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint

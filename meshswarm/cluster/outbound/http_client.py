@@ -17,7 +17,8 @@ import httpcore2
 from attrs import frozen
 
 from meshswarm import __version__
-from meshswarm.model.alert_target import Webhook
+from meshswarm.formats.text_codes import WEBHOOK_ANSWERED
+from meshswarm.model.alert import Payload, Webhook
 
 logging.getLogger("httpcore2").setLevel(logging.INFO)  # its debug lines quote the answers' headers
 
@@ -171,3 +172,28 @@ def failure_of(error: OSError | ProtocolError, server: str) -> str:
         words = os.strerror(number) if number > 0 else error.strerror
         return f"the leader cannot reach {server}: {words or 'no connection'}"
     return f"{server} did not answer with HTTP"
+
+
+# --- webhook --------------------------------------------------------------------------------------
+# Post a message to a webhook.
+
+MAX_HEAD_BYTES = 64 << 10
+"""How much of an answer is read at most to find its status."""
+
+
+async def post(webhook: Webhook, body: bytes) -> str:
+    """Return why the webhook did not accept the message; empty if it did.
+
+    The reason has no part of the URL's path and none of the answer's text, which may repeat it.
+    """
+    is_text = webhook.payload is Payload.NTFY
+    headers = {"Content-Type": "text/plain; charset=utf-8" if is_text else "application/json"}
+    try:
+        status, _ = await request(
+            webhook, headers, body, most_bytes=MAX_HEAD_BYTES, status_only=True
+        )
+    except FAILURES as error:
+        return failure_of(error, "the webhook")
+    if 300 <= status < 400:
+        return f"the webhook answered {status}, and redirects are not followed"
+    return "" if 200 <= status < 300 else WEBHOOK_ANSWERED.format(status=status)

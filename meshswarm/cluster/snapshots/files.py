@@ -29,9 +29,9 @@ from meshswarm.cluster.journal.mark import sync_data, sync_directory, sync_file
 from meshswarm.errors import Corrupt
 from meshswarm.formats import codec
 from meshswarm.formats.encryption import sealed_file
-from meshswarm.formats.encryption.data_keys import NO_KEYS, DataKey, KeyRing
+from meshswarm.formats.encryption.key_file import NO_KEYS, DataKey, KeyRing
 from meshswarm.ids import ClusterId, Index, Term
-from meshswarm.pacing.thread_pace import unhurried
+from meshswarm.pacing.waiting import unhurried
 from meshswarm.raft.types import SnapshotMeta
 
 KEPT = 2

@@ -29,10 +29,10 @@ from meshswarm.cluster.snapshots.files import (
 )
 from meshswarm.errors import Conflict, Corrupt, Unavailable
 from meshswarm.formats.codec import Undecodable
-from meshswarm.formats.encryption.data_keys import DataKey, KeyRing
+from meshswarm.formats.encryption.key_file import DataKey, KeyRing
 from meshswarm.formats.encryption.sealed_file import Writer, resumed
 from meshswarm.ids import ClusterId
-from meshswarm.pacing.thread_pace import unhurried
+from meshswarm.pacing.waiting import unhurried
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.messages import InstallSnapshot
 from meshswarm.store.view import View

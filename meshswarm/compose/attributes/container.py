@@ -10,9 +10,8 @@ from functools import partial
 from typing import Any
 
 from meshswarm.compose.attributes import parse_text, value_types
-from meshswarm.compose.attributes.attribute import Attribute
 from meshswarm.compose.attributes.located_value import Cursor, Section
-from meshswarm.compose.attributes.notation import Rows, later, under, yes
+from meshswarm.compose.attributes.notation import Attribute, Rows, later, under, yes
 from meshswarm.compose.attributes.value_types import applied, flag, text, whole, written
 from meshswarm.compose.convert import placeholders
 from meshswarm.compose.convert.shared_namespaces import NamespaceOwner, owner_in

@@ -1,8 +1,7 @@
-"""The attributes under `deploy`: number of tasks, resources, restarts, placement and rollouts."""
+"""The attributes of deployment: `deploy`, health checks, probes and published ports."""
 
 from meshswarm.compose.attributes import parse_text, value_types
 from meshswarm.compose.attributes.notation import Rows, refused, under, yes
-from meshswarm.compose.attributes.probes import MAX_COUNT
 from meshswarm.compose.attributes.value_types import (
     choice,
     different,
@@ -13,11 +12,106 @@ from meshswarm.compose.attributes.value_types import (
     whole,
     written,
 )
-from meshswarm.compose.convert import placements
+from meshswarm.compose.convert import health, placements, ports
 from meshswarm.compose.diagnostics import NotRunnable
 from meshswarm.model.network import EndpointMode
 from meshswarm.model.rollout import FailureAction, UpdateOrder
 from meshswarm.model.service import Mode, RestartCondition
+
+# --- probes ---------------------------------------------------------------------------------------
+# The attributes of health checks: `healthcheck`, and the probes under `x-meshswarm`.
+
+MAX_COUNT = 1_000_000
+"""The largest number of replicas, retries, attempts or processes."""
+
+HEALTHCHECK: Rows = (
+    yes(
+        "test", value_types.command_or_line, "[CMD, ...], [CMD-SHELL, LINE], NONE, or a shell line"
+    ),
+    yes("interval", value_types.duration, "The time between two checks (30s)"),
+    yes("timeout", value_types.duration, "The time that one check may take (30s)"),
+    yes(
+        "retries",
+        whole(0, MAX_COUNT, fraction=NotRunnable),
+        "The number of failures in a row after which a task is unhealthy (3)",
+    ),
+    yes(
+        "start_period",
+        value_types.duration,
+        "The time after the start in which failures do not count (0s)",
+    ),
+    yes(
+        "start_interval",
+        value_types.duration,
+        "The time between two checks in the start period (5s)",
+    ),
+    yes("disable", value_types.flag, "true: no health checks, not even that of the image"),
+)
+
+PROBE: Rows = (
+    yes("http", section, "A GET request to the task"),
+    yes("http.port", whole(1, 65535), "The port of the task, published or not"),
+    yes("http.path", health.path, "The path and query (/)"),
+    yes("http.headers", value_types.options, "Further headers"),
+    yes(
+        "http.status",
+        written(health.status, number=True),
+        "The healthy status codes: 200 or 200-299 (200-399)",
+    ),
+    yes("http.https", value_types.flag, "true: use TLS, and accept any certificate"),
+    yes("tcp", section, "A TCP connection to the task"),
+    yes("tcp.port", whole(1, 65535), "The port of the task, published or not"),
+    yes(
+        "command",
+        value_types.command_or_line,
+        "A command that runs beside the task: a list, a shell line, or as in `healthcheck.test`",
+    ),
+    yes("interval", value_types.duration, "The time between two checks (10s)"),
+    yes("timeout", value_types.duration, "The time that one check may take (1s)"),
+    yes(
+        "failure_threshold",
+        whole(1, MAX_COUNT),
+        "The number of failures in a row after which the probe fails (3)",
+    ),
+    yes(
+        "success_threshold",
+        whole(1, MAX_COUNT),
+        "The number of successes in a row after which the probe passes (1)",
+    ),
+    yes("initial_delay", value_types.duration, "The time before the first check (0s)"),
+    yes(
+        "start_period",
+        value_types.duration,
+        "The time after the start in which failures do not count (0s)",
+    ),
+    yes(
+        "start_interval",
+        value_types.duration,
+        "The time between two checks in the start period (1s)",
+    ),
+)
+
+PROBES: Rows = (
+    yes(
+        "startup",
+        section,
+        "Checks whether the task has started. Other probes wait for it, and a failing task is "
+        "replaced",
+    ),
+    *under("startup", *PROBE),
+    yes(
+        "readiness",
+        section,
+        "Checks whether the task can take requests. A failing task is not ready, and keeps running",
+    ),
+    *under("readiness", *PROBE),
+    yes("liveness", section, "Checks whether the task still works. A failing task is replaced"),
+    *under("liveness", *PROBE),
+)
+
+
+# --- deployment -----------------------------------------------------------------------------------
+# The attributes under `deploy`: number of tasks, resources, restarts, placement and rollouts.
 
 DEPLOY: Rows = (
     yes(
@@ -226,4 +320,28 @@ OWN_STACK: Rows = (
         value_types.flag,
         "Whether each release runs on a copy of the data before it is deployed (false)",
     ),
+)
+
+
+# --- published ports ------------------------------------------------------------------------------
+# The attributes of a published port in its long form.
+
+PORT: Rows = (
+    yes("target", whole(1, 65535), "The port of the container"),
+    yes(
+        "published",
+        ports.published,
+        "The port of the node; 0 (default): a free port",
+        empty_is_unset=True,
+    ),
+    yes("protocol", choice(ports.PROTOCOLS, is_open=True), "tcp, udp or sctp", empty_is_unset=True),
+    yes("host_ip", ports.host_ip, "The address of the node to listen on"),
+    yes(
+        "mode",
+        ports.mode,
+        "ingress (default): on every node; host: on the nodes of the tasks",
+        empty_is_unset=True,
+    ),
+    yes("name", text, "The name of the port"),
+    yes("app_protocol", text, "The protocol of the application: http"),
 )

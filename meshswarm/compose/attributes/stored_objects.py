@@ -1,10 +1,13 @@
-"""The attributes of objects that outlive tasks: volumes, networks, configs and secrets."""
+"""The attributes of what outlives tasks: volumes, networks, configs, secrets and built images."""
 
-from meshswarm.compose.attributes import value_types
+from meshswarm.compose.attributes import container, value_types
 from meshswarm.compose.attributes.notation import Rows, ignored, refused, under, yes
-from meshswarm.compose.attributes.value_types import text, written
-from meshswarm.compose.convert import files, networks
+from meshswarm.compose.attributes.value_types import flag, list_of, text, written
+from meshswarm.compose.convert import build_specs, files, networks
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
+
+# --- stored objects -------------------------------------------------------------------------------
+# The attributes of objects that outlive tasks: volumes, networks, configs and secrets.
 
 VOLUME: Rows = (
     yes("name", text, "The name in the engine; default: STACK_VOLUME", empty_is_unset=True),
@@ -140,4 +143,38 @@ SECRET: Rows = (
     yes("x-meshswarm.decrypt", value_types.flag, "false: a SOPS `file` is sent as it is (true)"),
     *refused("driver", "the cluster itself keeps it; remove it", shape=text),
     *refused("driver_opts", "the cluster itself keeps it; remove it", shape=value_types.options),
+)
+
+
+# --- build ----------------------------------------------------------------------------------------
+# The attributes under `build`.
+
+BUILD: Rows = (
+    yes("context", text, "The folder or repository with the sources"),
+    yes("dockerfile", text, "The file with the steps (Dockerfile)"),
+    yes("dockerfile_inline", text, "The steps themselves"),
+    yes("target", text, "The stage to build"),
+    yes("args", value_types.environment, "Variables of the build"),
+    yes("labels", value_types.labels, "Labels of the image"),
+    yes("tags", list_of(text), "Further names of the image"),
+    yes("platforms", list_of(text), "The possible platforms; that of the nodes is built"),
+    yes("additional_contexts", build_specs.contexts, "Further sources by name; needs buildx"),
+    yes("cache_from", list_of(text), "Where cached steps are read"),
+    yes("cache_to", list_of(text), "Where cached steps are stored; needs buildx"),
+    yes("no_cache", flag, "true: do not use cached steps"),
+    yes("no_cache_filter", container.one_or_more, "Stages built anew; needs buildx"),
+    yes("pull", flag, "true: pull the base images again"),
+    yes("network", text, "The network of the build"),
+    yes("extra_hosts", container.hosts, "Further host names with their addresses"),
+    yes("shm_size", container.size, "Size of /dev/shm"),
+    yes("ulimits", container.ulimits, "The limits of processes"),
+    *under("ulimits.*", *container.ULIMIT),
+    yes("secrets", files.uses, "The secrets that the steps may read; needs buildx"),
+    *under("secrets.*", *USE),
+    yes("ssh", build_specs.ssh, "The SSH agents or keys that the steps may use; needs buildx"),
+    yes("entitlements", list_of(text), "Further rights of the build; needs buildx"),
+    yes("privileged", flag, "true: steps may ask for the powers of root on the host; needs buildx"),
+    yes("isolation", text, "Isolation technology; only `default` exists on Linux"),
+    yes("provenance", build_specs.flag_or_text, "The attestation of the build; needs buildx"),
+    yes("sbom", build_specs.flag_or_text, "The list of packages in the image; needs buildx"),
 )

@@ -5,18 +5,24 @@ attributes, and the reference is this table as text. To support another attribut
 """
 
 from meshswarm.compose.attributes import container, inert, parse_text, value_types
-from meshswarm.compose.attributes.attribute import Table
-from meshswarm.compose.attributes.build import BUILD
-from meshswarm.compose.attributes.deployment import DEPLOY, OWN_ROLLOUT, OWN_STACK, UPDATE
+from meshswarm.compose.attributes.deployment import (
+    DEPLOY,
+    HEALTHCHECK,
+    MAX_COUNT,
+    OWN_ROLLOUT,
+    OWN_STACK,
+    PORT,
+    PROBES,
+    UPDATE,
+)
 from meshswarm.compose.attributes.notation import Rows as _Rows
+from meshswarm.compose.attributes.notation import Table
 from meshswarm.compose.attributes.notation import ignored as _ignored
 from meshswarm.compose.attributes.notation import later as _later
 from meshswarm.compose.attributes.notation import refused as _refused
 from meshswarm.compose.attributes.notation import under as _under
 from meshswarm.compose.attributes.notation import yes as _yes
-from meshswarm.compose.attributes.probes import HEALTHCHECK, MAX_COUNT, PROBES
-from meshswarm.compose.attributes.published_ports import PORT
-from meshswarm.compose.attributes.stored_objects import CONFIG, NETWORK, SECRET, USE, VOLUME
+from meshswarm.compose.attributes.stored_objects import BUILD, CONFIG, NETWORK, SECRET, USE, VOLUME
 from meshswarm.compose.attributes.value_types import (
     choice,
     list_of,
@@ -29,21 +35,19 @@ from meshswarm.compose.attributes.value_types import (
 )
 from meshswarm.compose.convert import (
     autoscale,
+    build_specs,
     dependencies,
     files,
     host_labels,
     http,
-    image_builds,
     image_updates,
     job_triggers,
-    links,
     mounts,
     networks,
     placements,
     ports,
     standby,
     volume_backups,
-    volumes_from,
 )
 from meshswarm.compose.diagnostics import NotRunnable
 from meshswarm.model.job import Concurrency, MissedFires
@@ -282,11 +286,11 @@ _SERVICE: _Rows = (
         not_in_process="a process has the host's network",
         empty_is_unset=True,
     ),
-    _yes("links", links.links, "The services to wait for, with further names for them"),
-    _yes("expose", links.exposed, "Ports for other containers; all of them are reachable anyway"),
+    _yes("links", networks.links, "The services to wait for, with further names for them"),
+    _yes("expose", networks.exposed, "Ports for other containers, which reach all ports anyway"),
     _yes(
         "external_links",
-        links.external,
+        networks.external,
         "Only an empty list; join the network of the other service (`external: true`)",
     ),
     _yes("configs", files.uses, "The configs that tasks have as files"),
@@ -325,11 +329,11 @@ _SERVICE: _Rows = (
         written(parse_text.age),
         "The age at which `pull_policy: refresh` pulls the image again: 12h, 3d",
     ),
-    _yes("build", image_builds.build, "How `meshswarm up -d --build` builds the image"),
+    _yes("build", build_specs.build, "How `meshswarm up -d --build` builds the image"),
     *_under("build", *BUILD),
     _yes(
         "container_name",
-        links.container_name,
+        networks.container_name,
         "A further name under which other containers reach the service",
     ),
     _yes(
@@ -353,7 +357,7 @@ _SERVICE: _Rows = (
     _ignored("attach", "`attach` has no effect: it is for `docker compose up`", value_types.flag),
     _yes(
         "volumes_from",
-        volumes_from.shares,
+        mounts.shares,
         "Services whose `volumes` this one has too: app, or app:ro to read them only",
         not_in_process="a process sees the host's files as they are; use `working_dir`",
     ),

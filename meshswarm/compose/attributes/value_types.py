@@ -14,8 +14,8 @@ from typing import Any
 from attrs import frozen
 
 from meshswarm.compose.attributes import parse_text
-from meshswarm.compose.attributes.attribute import Attribute, Support
 from meshswarm.compose.attributes.located_value import Cursor, Section, Shape
+from meshswarm.compose.attributes.notation import Attribute, Support
 from meshswarm.compose.convert import placeholders
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
 from meshswarm.compose.source import yaml_source

@@ -6,10 +6,17 @@ from attrs import evolve, frozen
 
 from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.value_types import applied, section, text
-from meshswarm.compose.convert.profiles import profiles_of
-from meshswarm.model.cron_labels import is_cron_job
-from meshswarm.model.dependency import Condition, Dependency
-from meshswarm.model.service import RestartCondition, RestartPolicy, RuntimeKind, ServiceSpec
+from meshswarm.compose.source import yaml_source
+from meshswarm.model.host_data import data_paths, is_within, path_of
+from meshswarm.model.job import is_cron_job
+from meshswarm.model.service import (
+    Condition,
+    Dependency,
+    RestartCondition,
+    RestartPolicy,
+    RuntimeKind,
+    ServiceSpec,
+)
 
 MAX_DEPENDENCIES = 100
 """The largest number of services that one service may wait for."""
@@ -209,3 +216,73 @@ def _ending(wait: Wait, key: str, section: Section, spec: ServiceSpec) -> Servic
     )
     ending: RestartPolicy = evolve(restart, condition=RestartCondition.ON_FAILURE)
     return evolve(spec, task=evolve(spec.task, restart=ending))
+
+
+# --- profiles -------------------------------------------------------------------------------------
+# Choose the services to deploy: those without `profiles`, and those of a chosen profile.
+
+ALL = "*"
+"""The profile name that chooses every service."""
+
+
+def chosen(
+    root: yaml_source.Mapping, wanted: frozenset[str]
+) -> tuple[yaml_source.Mapping, tuple[yaml_source.Entry, ...]]:
+    """Return the tree with the chosen services only, and the services that were left out."""
+    left_out: list[yaml_source.Entry] = []
+    sections = []
+    for entry in root.entries:
+        if entry.key == "services" and isinstance(entry.value, yaml_source.Mapping):
+            kept = []
+            for service in entry.value.entries:
+                named = profiles_of(service.value)
+                if named and ALL not in wanted and not wanted & set(named):
+                    left_out.append(service)
+                else:
+                    kept.append(service)
+            entry = evolve(entry, value=evolve(entry.value, entries=tuple(kept)))
+        sections.append(entry)
+    return evolve(root, entries=tuple(sections)), tuple(left_out)
+
+
+def profiles_of(service: yaml_source.Node) -> tuple[str, ...]:
+    """Return the profiles of a service, or none if it is always deployed."""
+    if not isinstance(service, yaml_source.Mapping):
+        return ()
+    for entry in service.entries:
+        if entry.key == "profiles" and isinstance(entry.value, yaml_source.Sequence):
+            items = entry.value.items
+            return tuple(str(item.value) for item in items if isinstance(item, yaml_source.Scalar))
+    return ()
+
+
+# --- written paths --------------------------------------------------------------------------------
+# Let the readers of a path start before the service that writes it, as with Compose.
+
+
+def with_made_paths(
+    specs: Mapping[str, ServiceSpec], sections: Mapping[str, Section]
+) -> dict[str, ServiceSpec]:
+    """Return the services, whose nodes create a read-only path that another service will fill.
+
+    Any other read-only path must exist. So must one whose long form says `create_host_path: false`.
+    """
+    written = {
+        path_of(mount)
+        for spec in specs.values()
+        for mount in spec.task.mounts
+        if mount.create_host_path and not mount.read_only and path_of(mount) in data_paths(spec)
+    }
+
+    def made(spec: ServiceSpec, section: Section) -> ServiceSpec:
+        short = {mount.target for mount, place in section.get("volumes", ()) if place.is_text}
+        short &= {mount.target for mount in spec.task.mounts if mount.read_only}
+        mounts = tuple(
+            evolve(mount, create_host_path=True)
+            if mount.target in short and any(is_within(path_of(mount), path) for path in written)
+            else mount
+            for mount in spec.task.mounts
+        )
+        return evolve(spec, task=evolve(spec.task, mounts=mounts))
+
+    return {key: made(spec, sections[key]) if written else spec for key, spec in specs.items()}

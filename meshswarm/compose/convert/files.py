@@ -15,11 +15,11 @@ from attrs import field, frozen
 from meshswarm.compose.attributes import parse_text
 from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.value_types import applied, section, text
-from meshswarm.compose.convert import image_builds
+from meshswarm.compose.convert import build_specs
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
 from meshswarm.compose.source.assembly import Read
 from meshswarm.compose.source.interpolate import Decrypt, Encrypted
-from meshswarm.formats import file_templates, sops_files
+from meshswarm.formats import placeholders, sops_files
 from meshswarm.model.file import TEMPLATING, FileKind, FileUse, Reload
 from meshswarm.model.service import RuntimeKind
 
@@ -129,7 +129,7 @@ def definitions(kind: FileKind, root: Section, stack: str, read: Read) -> Defini
     """
     sections: Mapping[str, Section] = root.get(f"{kind.value}s", {})
     used = _used(kind, root)
-    of_builds = dict(image_builds.secret_uses(root)) if kind is FileKind.SECRET else {}
+    of_builds = dict(build_specs.secret_uses(root)) if kind is FileKind.SECRET else {}
     names: dict[str, str] = {}
     contents: list[Content] = []
     for key, defined in sections.items():
@@ -177,8 +177,8 @@ def _templating(defined: Section, data: bytes) -> dict[str, str]:
     if driver is None:
         return {}
     try:
-        file_templates.check(data)
-    except file_templates.BadTemplate as error:
+        placeholders.check_template(data)
+    except placeholders.BadTemplate as error:
         defined.at("template_driver").cannot_run(str(error))
     return {TEMPLATING: driver}
 

@@ -7,7 +7,7 @@ their values.
 from meshswarm.compose.attributes.located_value import Cursor
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.formats import placeholders
-from meshswarm.model.service_labels import with_labels
+from meshswarm.model.service import with_labels
 
 __all__ = ["check", "checked", "with_labels"]
 

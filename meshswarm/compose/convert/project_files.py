@@ -24,8 +24,7 @@ from meshswarm.compose.convert.files import MAX_BYTES, Content, warn_of_cipherte
 from meshswarm.compose.convert.mounts import is_of_project
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.compose.source.assembly import Read
-from meshswarm.model.config import PATH_LABEL, UNDATED_LABEL, Config
-from meshswarm.model.file import FileForm, FileKind, FileUse
+from meshswarm.model.file import PATH_LABEL, UNDATED_LABEL, Config, FileForm, FileKind, FileUse
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import SINGLE_FILE, UNSENT, Mount, MountKind

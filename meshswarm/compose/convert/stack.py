@@ -13,30 +13,30 @@ from meshswarm.compose.attributes import container
 from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.value_types import EnvironmentFile
 from meshswarm.compose.convert import (
+    build_specs,
     dependencies,
-    image_builds,
     job_triggers,
-    links,
     networks,
     placeholders,
+    placements,
     ports,
-    resources,
     seccomp,
 )
 from meshswarm.compose.convert import shared_namespaces as sharing
 from meshswarm.compose.convert.autoscale import with_autoscale
+from meshswarm.compose.convert.dependencies import with_made_paths
 from meshswarm.compose.convert.files import Content, Definitions, definitions, reload_of, uses_of
 from meshswarm.compose.convert.health import probes_of, silence_of
 from meshswarm.compose.convert.host_labels import with_host_labels
 from meshswarm.compose.convert.http import with_route
 from meshswarm.compose.convert.image_updates import with_image_updates
 from meshswarm.compose.convert.mounts import driver_options
+from meshswarm.compose.convert.networks import with_names
 from meshswarm.compose.convert.placements import devices_of, placement_of
 from meshswarm.compose.convert.standby import standby_of
 from meshswarm.compose.convert.update_order import with_usual_order
-from meshswarm.compose.convert.written_paths import with_made_paths
 from meshswarm.compose.diagnostics import Unfit
-from meshswarm.compose.source import dotenv, encrypted_variables
+from meshswarm.compose.source import dotenv
 from meshswarm.compose.source.assembly import Read
 from meshswarm.model.file import FileKind
 from meshswarm.model.job import JobSpec
@@ -92,7 +92,7 @@ def stack_spec(root: Section, *, name: str, read: Read) -> tuple[StackSpec, tupl
         owners=sharing.owners(sections),
         read=read,
     )
-    image_builds.check_secrets(root)
+    build_specs.check_secrets(root)
     for network in stack.networks.values():
         networks.check(network)
     for volume in stack.volumes.values():
@@ -101,7 +101,7 @@ def stack_spec(root: Section, *, name: str, read: Read) -> tuple[StackSpec, tupl
         root.cursor.fault("has no `services`")
     specs = {key: _service(stack, key, section) for key, section in sorted(sections.items())}
     specs = with_made_paths(specs, sections)
-    specs = sharing.with_owners(links.with_names(specs, sections), sections, stack.owners)
+    specs = sharing.with_owners(with_names(specs, sections), sections, stack.owners)
     jobs: dict[str, Section] = root.get("jobs", {})
     contents = tuple(content for defined in stack.files for content in defined.contents)
     spec = StackSpec(
@@ -227,7 +227,7 @@ def _check_mode(mode: Mode, deploy: Section, own: Section | None) -> None:
 def _task(stack: _Stack, section: Section, deploy: Section) -> TaskSpec:
     own: Section | None = section.get("x-meshswarm")
     runtime: RuntimeKind = (own and own.get("runtime")) or RuntimeKind.DOCKER
-    limits, reservations = resources.of_task(section, deploy)
+    limits, reservations = placements.of_task(section, deploy)
     placement: Section | None = deploy.get("placement")
     healthcheck: Section | None = section.get("healthcheck")
     files = uses_of(section, stack.files, runtime)
@@ -269,7 +269,7 @@ def _task(stack: _Stack, section: Section, deploy: Section) -> TaskSpec:
         stop_after_s=stop_after_s,
         options=seccomp.with_profiles(section, container.options_of(section), stack.read),
         exposed=section.get("expose", ()),
-        pull_policy=image_builds.pull_policy(section),
+        pull_policy=build_specs.pull_policy(section),
     )
     task = ports.with_ports(section, task)
     match runtime:
@@ -285,10 +285,10 @@ def _task(stack: _Stack, section: Section, deploy: Section) -> TaskSpec:
 def _for_docker(stack: _Stack, section: Section, task: TaskSpec) -> TaskSpec:
     if "image" not in section.places:
         if "build" in section.places:
-            image = image_builds.image_of(section, stack.name)
-            task = evolve(task, image=image, pull_policy=image_builds.POLICY)
+            image = build_specs.image_of(section, stack.name)
+            task = evolve(task, image=image, pull_policy=build_specs.POLICY)
         elif "provider" not in (section.cursor.entries() or {}):  # which has its own refusal
-            image_builds.report_missing(section)
+            build_specs.report_missing(section)
     if "image" in section.values and task.image and task.image.split() != [task.image]:
         section.at("image").cannot_run("is empty, or holds a blank")
     mode: NetworkMode | sharing.NamespaceOwner | None = section.get("network_mode")
@@ -358,7 +358,7 @@ def _from_file(
         if file.required:
             cursor.fault(f"there is no file `{shown}`; make it, or write `required: false`")
         return {}
-    if encrypted_variables.has_encrypted(data):
+    if dotenv.has_encrypted(data):
         cursor.fault(
             f"`{shown}` is encrypted, and its values would be readable here; give the service a "
             f"secret with `file: {shown}`, or one with `environment: NAME` for a variable of `.env`"

@@ -12,9 +12,8 @@ from typing import Any
 from attrs import evolve, frozen
 
 from meshswarm.compose.diagnostics import Report
-from meshswarm.compose.source import encrypted_variables, merging, yaml_source
-from meshswarm.compose.source.expansion import expanded
-from meshswarm.compose.source.interpolate import Encrypted, Variables
+from meshswarm.compose.source import dotenv, merging, yaml_source
+from meshswarm.compose.source.interpolate import Encrypted, Variables, expanded
 from meshswarm.compose.source.yaml_source import Entry, Node, Origin
 from meshswarm.formats import sops_files
 
@@ -217,7 +216,7 @@ class Assembler:
                 raise self._stop(item, message, "include") from error
             if data is None and named:
                 raise self._stop(item, f"there is no file `{path}`", "include")
-            found |= encrypted_variables.parse(
+            found |= dotenv.parse_encrypted(
                 data or b"", self._report, file=shown, outer=outer, before=found
             )
         return Variables({**found, **outer.values}, outer.budget, outer.decrypt)

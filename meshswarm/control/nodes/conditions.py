@@ -1,7 +1,7 @@
 """Judge the conditions of each node that is up, from the symptoms that all nodes report.
 
 A node that cannot serve a task gives it away: `misplaced_tasks` marks its tasks, and
-`standby.leaving` moves its volume groups. Nothing moves back when the node is well again.
+`standby.standbys` moves its volume groups. Nothing moves back when the node is well again.
 
 A node knows its own engine, disk and pool. But a bad link looks the same from both ends, so only
 the word of most other nodes counts. A cut between two nodes then makes neither of them unhealthy.

@@ -16,7 +16,7 @@ from attrs import frozen
 from meshswarm.control.colocation.groups import is_apart
 from meshswarm.control.nodes.conditions import has_sound_place
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.company import is_left_behind, missing
+from meshswarm.control.scheduling.beside import is_left_behind, missing
 from meshswarm.control.scheduling.filters import filters_by_load, holds, suits
 from meshswarm.control.scheduling.fit import fits
 from meshswarm.control.scheduling.max_skew import skew_of

@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from attrs import evolve
 
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.rollouts.messages import too_many_failed, why_stuck
 from meshswarm.control.rollouts.recovery import has_recovered
 from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
 from meshswarm.control.rollouts.turns import (
@@ -17,12 +16,13 @@ from meshswarm.control.rollouts.turns import (
     began_ms,
     is_out_of_reach,
     key_of,
+    obstacle,
     policy_of,
     standing_of,
     trial_ms,
 )
 from meshswarm.control.services.crash_loops import watch_s
-from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end
+from meshswarm.control.services.dependencies import held_since_ms, runs_to_its_end, unmet
 from meshswarm.control.services.slots import Slot, is_on_unready_node
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.model.rollout import (
@@ -353,3 +353,44 @@ def _write(state: PassState, rollout: Rollout) -> None:
             slots_left=rollout.slots_left,
         )
     )
+
+
+# --- messages -------------------------------------------------------------------------------------
+# Say why a rollout has failed.
+
+MAX_QUOTED = 200
+"""A rollout's message quotes at most this many characters of a failed task's message."""
+
+
+def too_many_failed(
+    service: Service,
+    policy: UpdatePolicy,
+    failed: Sequence[str],
+    failures: dict[str, str],
+    slots: int,
+) -> str:
+    """Return why the rollout has failed, with the first failure."""
+    bearable = int(policy.max_failure_ratio * slots)
+    found = next(((key, failures[key]) for key in failed if key in failures), None)
+    example = f": {service.spec.name}.{found[0]}: {found[1][:MAX_QUOTED]}" if found else ""
+    return f"{len(failed)} of {slots} slots failed, more than the {bearable} allowed{example}"
+
+
+def why_stuck(
+    state: PassState, service: Service, policy: UpdatePolicy, standing: SlotStanding
+) -> str:
+    """Return why the rollout makes no progress, as far as the slots show it."""
+    what = f"no further slot became healthy for {policy.progress_deadline_s:g} s"
+    for slot in standing.busy:
+        task = slot.live or slot.latest
+        if task is not None:
+            said = task.status.message or f"it is {task.status.state.label}"
+            return f"{what}: {service.spec.name}.{key_of(slot)}: {said[:MAX_QUOTED]}"
+    held = unmet(state.view, service, for_rollout=True)
+    if held is not None:
+        return f"{what}: it {held.message[:MAX_QUOTED]}"
+    for slot in standing.outdated:
+        against = obstacle(state, service, slot)
+        if against:
+            return f"{what}: the new version finds no node: {against[:MAX_QUOTED]}"
+    return what

@@ -14,19 +14,22 @@ from attrs import frozen
 
 from meshswarm.control.nodes.drain import is_leaving, leaves, moves
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.rollouts.held_back import why_held_back, why_no_node
 from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
-from meshswarm.control.scheduling.sidecars import sidecars_of
+from meshswarm.control.scheduling.beside import place_beside
+from meshswarm.control.scheduling.nowhere import why_nowhere
+from meshswarm.control.scheduling.preempt import can_preempt_for
+from meshswarm.control.scheduling.sidecars import main_task_of, sidecar_tasks, sidecars_of
 from meshswarm.control.services.dependencies import runs_to_its_end, unmet
+from meshswarm.control.services.fallback_spec import needs_more, old_spec
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import Slot, is_outdated
+from meshswarm.control.volumes.homes import home_of
 from meshswarm.control.volumes.host_volumes import shares_volume
-from meshswarm.model.host_data import data_paths
+from meshswarm.model.host_data import data_paths, in_effect
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, UpdateOrder, UpdatePolicy
-from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
-from meshswarm.model.update_order import in_effect
 from meshswarm.store.lookups.vitals import awaits_answers
 from meshswarm.store.view import View
 
@@ -430,3 +433,44 @@ def _least_missed(slot: Slot) -> tuple[bool, bool, int, str]:
     """Sort slots without a live task first, then those with an unhealthy one, then by number."""
     task = slot.live
     return (task is not None, task is not None and task.is_healthy, slot.number, slot.node_id or "")
+
+
+# --- held back ------------------------------------------------------------------------------------
+# Keep a slot without a healthy task at its old version, if the new one would only wait.
+
+
+def why_held_back(state: PassState, service: Service, slot: Slot) -> str:
+    """Return why the new version finds no node, if the old one fits or needs less; else ""."""
+    view, new = state.view, service.spec.task
+    old = old_spec(view, service, slot)
+    if old is None or runs_to_its_end(view, service):
+        return ""
+    if not (against := why_no_node(state, service, slot, new)):
+        return ""
+    home = home_of(state, service, slot.number, new)
+    only = home.nodes if home is not None and home.is_firm else None
+    if main := main_task_of(view, new, slot.number, None):
+        only = frozenset(filter(None, [main.node_id]))
+    if only is None and view.node_pools:
+        return ""  # a pool adds a node only for a task that waits
+    is_moving = home is not None and bool(home.transfer)
+    own = [*(task.id for task in slot.tasks), *sidecar_tasks(view, service.spec.name, slot.number)]
+    if not is_moving and can_preempt_for(state, service, only, without=own):
+        return ""
+    has_chance = needs_more(new, old) or not why_no_node(state, service, slot, old)
+    return against if has_chance else ""
+
+
+def why_no_node(
+    state: PassState, service: Service, slot: Slot, spec: TaskSpec, beside: Task | None = None
+) -> str:
+    """Return why no node takes the slot's next task with this spec; "" if one does.
+
+    The slot's present tasks count as gone, except for `beside`.
+    """
+    without, name = frozenset(x.id for x in slot.tasks if x is not beside), service.spec.name
+    if spec.main_service is not None:
+        return place_beside(state, service, slot, spec, without).against
+    without |= frozenset(sidecar_tasks(state.view, name, slot.number))
+    home = home_of(state, service, slot.number, spec)
+    return why_nowhere(state, spec, name, without, only=slot.node_id, home=home, slot=slot.key)

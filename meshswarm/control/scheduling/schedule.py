@@ -29,7 +29,6 @@ from meshswarm.control.scheduling.loads import Load, Occupied, more_of, with_tas
 from meshswarm.control.scheduling.max_skew import skew_of
 from meshswarm.control.scheduling.nowhere import spec_to_place, why_nowhere
 from meshswarm.control.scheduling.occupancy import Occupancy
-from meshswarm.control.scheduling.outgoing import about_to_stop, outgoing
 from meshswarm.control.scheduling.preempt import outranked_by, preempt_for
 from meshswarm.control.scheduling.priorities import lesser, priority_of
 from meshswarm.control.scheduling.score import NodeScores, Score, recent_failures
@@ -401,3 +400,33 @@ def _leave_waiting(state: PassState, group: AlikeTasks, left: Sequence[Waiting])
 
 def _id_of(one: Waiting) -> TaskId:
     return one.id if isinstance(one, Task) else one.task_id
+
+
+# --- outgoing -------------------------------------------------------------------------------------
+# Find the running tasks of a service that their successors are about to replace.
+
+
+def about_to_stop(
+    state: PassState, service: Service, tasks: Sequence[Task], drafts: Sequence[CreateTask]
+) -> list[Task]:
+    """Return the service's tasks that stop as soon as their successors are fetched."""
+    numbers = {task.slot for task in tasks if task.is_ahead}
+    numbers |= {draft.slot for draft in drafts if draft.desired is DesiredState.FETCHED}
+    rows = state.slots_of(service.id).rows_of(sorted(numbers))
+    return [task for task in rows if task.is_live and not task.is_ahead]
+
+
+def outgoing(
+    state: PassState, service: Service, tasks: Sequence[Task], drafts: Sequence[CreateTask]
+) -> list[Task]:
+    """Return the outdated live tasks whose successors start beside them.
+
+    They do not count when tasks are spread, or a rollout would end with some nodes empty. With
+    `max_skew` they do count, since that limit holds at each moment.
+    """
+    if service.spec.task.placement.max_skew:
+        return []
+    renewed = {command.slot for command in drafts if command.revision == service.revision}
+    renewed |= {task.slot for task in tasks if task.is_live and task.revision == service.revision}
+    rows = state.slots_of(service.id).rows_of(sorted(renewed))
+    return [task for task in rows if task.is_live and task.revision != service.revision]

@@ -14,10 +14,9 @@ from meshswarm.control.services.restart import why_over
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot, is_halted, is_outdated
 from meshswarm.ids import NodeId, ServiceId
-from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
-from meshswarm.model.service import RestartCondition, Service
+from meshswarm.model.service import Condition, Dependency, RestartCondition, Service
 from meshswarm.model.task import Health, Reason, TaskState
 from meshswarm.store.lookups.replacements import dependents_of
 from meshswarm.store.lookups.stopped import is_stopped

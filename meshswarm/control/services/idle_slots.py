@@ -12,8 +12,7 @@ from itertools import chain, islice
 from operator import itemgetter
 
 from meshswarm.control.ordered_set import Ordered
-from meshswarm.control.services.finished_slots import FinishedSlots
-from meshswarm.control.services.scale_down import Surplus
+from meshswarm.control.services.scale_down import FinishedSlots, Surplus
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node import Availability

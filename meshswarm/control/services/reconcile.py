@@ -14,7 +14,6 @@ from attrs import evolve
 from meshswarm.control.jobs.runs import reconcile_run
 from meshswarm.control.nodes.drain import goes_by_ms, is_leaving, is_overdue, leaves
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.rollouts.held_back import why_held_back
 from meshswarm.control.rollouts.rollout import carry_on, spend_turns
 from meshswarm.control.rollouts.settled_slots import NOTHING, SettledSlots
 from meshswarm.control.rollouts.turns import (
@@ -25,23 +24,30 @@ from meshswarm.control.rollouts.turns import (
     key_of,
     next_turns,
     policy_of,
+    why_held_back,
 )
 from meshswarm.control.scheduling.beside import end_cut_off
+from meshswarm.control.scheduling.priorities import budget_of
 from meshswarm.control.scheduling.sidecars import sidecars_of
-from meshswarm.control.services.dependencies import unmet
-from meshswarm.control.services.handover import is_called_off, still_serving, waits_for_fetch
-from meshswarm.control.services.idle_slots import ServiceSlots
-from meshswarm.control.services.restart import Successor, successor, was_lost
+from meshswarm.control.services.dependencies import has_stopping_dependents, is_still_needed, unmet
+from meshswarm.control.services.idle_slots import HISTORY, ServiceSlots
+from meshswarm.control.services.restart import (
+    Successor,
+    history_of,
+    stays_down,
+    successor,
+    was_lost,
+)
 from meshswarm.control.services.slot_steps import draft, end_delays, keep, remove, slots_by_node
 from meshswarm.control.services.slots import Slot, is_halted, is_outdated
-from meshswarm.control.services.stopping import halt, remove_all
 from meshswarm.control.volumes.homes import has_data
+from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import UpdateOrder
-from meshswarm.model.service import RestartCondition, Service
-from meshswarm.model.task import DesiredState, Health, Task
-from meshswarm.store.commands import CreateTask, SetDesired
+from meshswarm.model.service import RestartCondition, RuntimeKind, Service, TaskSpec
+from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
+from meshswarm.store.commands import CreateTask, ForgetTask, SetDesired
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.vitals import awaits_answers
 from meshswarm.store.view import View
@@ -296,3 +302,136 @@ def _had_its_chance(task: Task) -> bool:
     """Return whether the ended task ran or failed, and was not just called off or lost."""
     is_withdrawn = task.desired > DesiredState.RUNNING or was_lost(task)
     return task.status.started_at_ms is not None or not is_withdrawn
+
+
+# --- handover -------------------------------------------------------------------------------------
+# Hand a slot over from a running task to a successor that must not run beside it.
+#
+# The successor is created *ahead*: it gets a node, and fetches its image, configs and secrets
+# there. Only then is the old task stopped. If the fetch fails, the old task runs on.
+
+
+def waits_for_fetch(state: PassState, slot: Slot, spec: TaskSpec) -> Task | None:
+    """Return the slot's task that runs on until a successor with this spec is fetched.
+
+    Return None if no task runs, or if there is nothing to fetch.
+    """
+    if spec.runtime is RuntimeKind.PROCESS and not spec.files:
+        return None
+    return _running(state, [task for task in slot.tasks if task.is_live])
+
+
+def still_serving(
+    state: PassState, service: Service, ahead: Task, live: Sequence[Task]
+) -> Task | None:
+    """Return the task among `live` that `ahead` will replace; None if it may stop now."""
+    old = _running(state, live)
+    if old is None or (_is_fetched(state.view, ahead) and _may_stop(state, service, old, ahead)):
+        return None
+    if (by_ms := goes_by_ms(state.view, old)) is not None:
+        state.look_again(service.id, by_ms)
+    return old
+
+
+def is_called_off(view: View, service: Service, task: Task, live: Sequence[Task]) -> bool:
+    """Return whether the task is ahead in vain: its node is down, or its rollout is paused."""
+    others = [
+        other for other in live if other is not task and other.status.state is TaskState.RUNNING
+    ]
+    if not task.is_ahead or not others:
+        return False
+    if task.node_id is not None and is_lost(view, task.node_id):
+        return True
+    rollout = view.rollouts.get(service.id)
+    is_paused = rollout is not None and rollout.phase.is_paused
+    return is_paused and all(other.revision != task.revision for other in others)
+
+
+def _running(state: PassState, live: Sequence[Task]) -> Task | None:
+    """Return the task that is worth keeping: a healthy one if possible, and else the newest."""
+    found = [
+        task
+        for task in live
+        if task.status.state is TaskState.RUNNING and not is_overdue(state.view, task, state.now_ms)
+    ]
+    return max(reversed(found), key=lambda task: task.is_healthy, default=None)
+
+
+def _is_fetched(view: View, task: Task) -> bool:
+    """Return whether the task has all that it needs, on a node that has not fallen silent since."""
+    node = view.nodes.get(task.node_id) if task.node_id is not None else None
+    is_there = node is not None and node.state is NodeState.READY
+    return is_there and task.status.state is TaskState.READY
+
+
+def _may_stop(state: PassState, service: Service, old: Task, ahead: Task) -> bool:
+    """Return whether a move still keeps to `max_unavailable`, as others may have failed since."""
+    if old.revision != ahead.revision or not old.is_healthy:
+        return True
+    return budget_of(state.view, service, with_handovers=False) >= 1
+
+
+# --- stopping -------------------------------------------------------------------------------------
+# End the tasks of removed and stopped services, in the order of their dependencies.
+
+STOP_ORDER_MS = 200
+"""How often to check a removed or stopped service that must wait until others have stopped."""
+
+
+def remove_all(state: PassState, service_id: ServiceId) -> None:
+    """Stop the tasks of a removed service, unless other services must stop first."""
+    task_id = next(iter(state.view.tasks_by_service.get(service_id, ())), None)
+    if task_id is None:
+        return
+    if is_still_needed(state, service_id, state.view.tasks[task_id].service_name):
+        state.look_again(service_id, state.now_ms + STOP_ORDER_MS)
+        return
+    remove(state, state.slots_of(service_id).first_others(state.commands_left + 1))
+
+
+def halt(state: PassState, service: Service) -> None:
+    """End the tasks of a stopped service, after those of its stopped dependents.
+
+    The rows stay as history, so the nodes keep their logs and unnamed volumes.
+    """
+    slots = state.slots_of(service.id).everyone()
+    if any(slot.live for slot in slots) and has_stopping_dependents(state.view, service):
+        state.look_again(service.id, state.now_ms + STOP_ORDER_MS)
+        return
+    state.do_each(
+        [
+            SetDesired(task_id=task.id, desired=DesiredState.SHUTDOWN, reason=Reason.STOPPED)
+            for slot in slots
+            for task in slot.tasks
+            if task.desired <= DesiredState.RUNNING and (task.is_live or task is slot.latest)
+        ]
+    )
+    # A task that was shut down earlier cannot get `Reason.STOPPED`, so it might never restart.
+    policy, marked = service.spec.task.restart, state.slots_of(service.id).everyone()
+    bare = (slot for slot in marked if not slot.tasks[-1].status.has_unnamed_volumes)
+    ended = (slot for slot in bare if slot.tasks[-1].desired is DesiredState.SHUTDOWN)
+    remove(state, [slot for slot in ended if stays_down(slot, policy, service.revision)])
+    carry_on(state, service, [])
+
+
+# --- reaper ---------------------------------------------------------------------------------------
+# Delete the rows of ended tasks: those that exceed the history of their slot, and those of slots
+# that are being removed.
+
+
+def reap(state: PassState, service_id: ServiceId) -> None:
+    """Forget the service's ended tasks that are no longer of interest."""
+    slots = state.slots_of(service_id).ended(state.commands_left + 1)
+    if not slots:
+        return
+    service = state.view.services.get(service_id)
+    if service is None and is_still_needed(state, service_id, slots[0].tasks[0].service_name):
+        return  # a migration's rows keep the database up until the migration's dependents stop
+    keep = 0 if service is None else history_of(service.spec.task.restart, HISTORY)
+    forgotten: list[ForgetTask] = []
+    for slot in slots:
+        unwanted = [task for task in slot.dead if task.desired is DesiredState.REMOVE]
+        history = [task for task in slot.dead if task.desired is not DesiredState.REMOVE]
+        rows = [*unwanted, *history[: max(0, len(history) - keep)]]
+        forgotten += [ForgetTask(task_id=task.id) for task in rows]
+    state.do_each(forgotten)

@@ -10,7 +10,6 @@ from meshswarm.control.scheduling.preempt import preempt_for
 from meshswarm.control.scheduling.sidecars import with_main_services
 from meshswarm.control.services.restart import Successor, restart_of, successor
 from meshswarm.control.services.slots import Slot, slots_of, was_interrupted, without_trials
-from meshswarm.control.services.start_order import starts_later
 from meshswarm.control.volumes.transfer_locks import locked_nodes
 from meshswarm.ids import NodeId, TaskId, digest_id
 from meshswarm.model.node import Availability, Node
@@ -18,6 +17,7 @@ from meshswarm.model.resources import DeviceGrant
 from meshswarm.model.service import Service
 from meshswarm.model.task import DesiredState, Reason, Task
 from meshswarm.store.commands import CreateTask, ForgetTask, SetDesired
+from meshswarm.store.lookups.replacements import clients_of, is_replaced
 from meshswarm.store.view import View
 
 
@@ -207,3 +207,28 @@ def draft(
         message=message,
         devices=devices,
     )
+
+
+# --- start order ----------------------------------------------------------------------------------
+# Start an app after its database when both come back from a move or a restore.
+
+START_ORDER_MS, ORDER_LOOK_MS = 60_000, 200
+"""How long a moved task waits for the services that it needs, and how often it looks at them."""
+
+
+def starts_later(state: PassState, service: Service, slot: Slot, task: Task) -> bool:
+    """Return whether the task follows a move or a restore, and a service that it needs is not back.
+
+    Until the task has a node, such a service may still have to stop.
+    """
+    view = state.view
+    if not (service.spec.stack and slot.dead and slot.dead[-1].ending is Reason.VOLUME_TRANSFER):
+        return False
+    needed = [x for x in view.services_of(service.spec.stack) if service.id in clients_of(view, x)]
+    if task.node_id is None:
+        return bool(needed)
+    is_late = state.now_ms >= task.status.since_ms + START_ORDER_MS
+    if is_late or not any(is_replaced(view, other) for other in needed):
+        return False
+    state.look_again(service.id, state.now_ms + ORDER_LOOK_MS)
+    return True

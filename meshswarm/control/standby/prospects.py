@@ -1,21 +1,35 @@
 """Say how a volume group gets off its primary, given the free capacity of its standbys."""
 
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from itertools import takewhile
 
-from meshswarm.control.standby.capacity import lack_everywhere, lack_of_capacity
-from meshswarm.formats.text_codes import FAILBACK
+from meshswarm.control.colocation.groups import groups_in
+from meshswarm.control.scheduling.occupancy import shortage
+from meshswarm.control.scheduling.priorities import lesser, turn_of
+from meshswarm.control.scheduling.units import Unit, needed_by, unit_of
+from meshswarm.control.standby.candidates import can_run
+from meshswarm.control.standby.wanted import company_of, volumes_in, wishes_in
+from meshswarm.formats.text_codes import CROWDED, FAILBACK
+from meshswarm.formats.wording import listed
+from meshswarm.ids import NodeId
 from meshswarm.model.backup import REPLACED_DAYS
+from meshswarm.model.node import NodeState
 from meshswarm.model.standby import Switch, VolumeGroup
-from meshswarm.store.lookups.standby import can_start_groups
+from meshswarm.store.lookups.standby import (
+    can_start_groups,
+    needs_capacity,
+    sorted_groups,
+    why_cannot_start,
+)
 from meshswarm.store.lookups.standby_prospects import (
     Prospect,
     prospect_if_capacity,
     prospect_of_data,
     whole_copies,
 )
-from meshswarm.store.lookups.volume_backups import is_lost
-from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volume_transfers import is_lost, name_of, tasks_beside
+from meshswarm.store.lookups.volumes import slot_of
 from meshswarm.store.view import View
 
 
@@ -66,3 +80,138 @@ def without_capacity(view: View, row: VolumeGroup) -> Prospect | None:
         return None
     text = f"its standby cannot start the tasks, since {lack}"
     return Prospect(text, f"meshswarm node ps {name_of(view, nodes[0])}", "see")
+
+
+# --- capacity -------------------------------------------------------------------------------------
+# Find out whether a node has the capacity for the tasks of a volume group.
+#
+# A standby reserves nothing, so its node may fill up. While the primary serves, all tasks of the
+# group must fit. Otherwise one service with a standby is enough, since some tasks are better than
+# none.
+
+
+def lack_of_capacity(view: View, row: VolumeGroup, node_id: NodeId) -> str:
+    """Return what another node lacks for the volume group's tasks, as a clause; "" if they fit."""
+    if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
+        return lack
+    unit = unit_of(view, row.primary, row.volumes)
+    if _must_fit_whole(view, row):
+        fellows = (service for service in company_of(view, row)[1] if service.id != row.id)
+        if lack := next(filter(None, (why_cannot_start(view, x, node_id) for x in fellows)), ""):
+            return lack
+        # Tasks that a move does not stop follow it later, and healthy tasks preempt none.
+        stopped = {
+            task.id for task in tasks_beside(view, row.primary, row.volumes, with_mains=True)
+        }
+        others = (
+            task for task in view.tasks_on(row.primary) if task.is_live and task.id not in stopped
+        )
+        follow = any(unit.fills(other.service_name, slot_of(other)) for other in others)
+        if lack := shortage(view, unit, node_id, () if follow else lesser(view, unit.priority)):
+            return lack
+    return _lack_for_essentials(view, unit, node_id)
+
+
+def lack_after_loss(view: View, row: VolumeGroup, node_id: NodeId) -> str:
+    """Return what the node would lack for a takeover if the primary were lost; "" if nothing.
+
+    The primary's other groups would be lost too. Those that come first and have no other standby
+    count.
+    """
+    if (lack := _lack_of_company(view, row, node_id)) or not _may_lack(view, row):
+        return lack
+    fellows = {group.id for group in company_of(view, row)[1]}
+    others = (
+        group
+        for group in sorted_groups(view)
+        if group.primary == row.primary and group.id not in fellows
+    )
+    rows = (group for group in others if group.standby(node_id) and group.policy.copies == 1)
+    rivals: dict[str, Unit] = {}
+    for other in (group for group in rows if turn_of(view, group) < turn_of(view, row)):
+        for part in unit_of(view, other.primary, other.volumes).essentials:
+            if not shortage(view, part, node_id, lesser(view, part.priority)):
+                rivals.setdefault(other.title, part)
+    unit = unit_of(view, row.primary, row.volumes)
+    lack = _lack_for_essentials(view, unit, node_id, list(rivals.values()))
+    return f"{lack} after a takeover of {listed(list(rivals), most=3)}" if lack and rivals else lack
+
+
+def any_lack(view: View, row: VolumeGroup, node_id: NodeId) -> str:
+    """Return what the node lacks for a move now, or for a takeover later; "" if nothing."""
+    return lack_of_capacity(view, row, node_id) or lack_after_loss(view, row, node_id)
+
+
+def lack_everywhere(found: Iterable[str]) -> str:
+    """Join what each of some nodes lacks; return "" if any lacks nothing."""
+    lacks = sorted(found)
+    return listed(lacks) if lacks and all(lacks) else ""
+
+
+def lack_on_primary(view: View, row: VolumeGroup) -> str:
+    """Return what the primary lacks, if no service with a standby can start there; else ""."""
+    waits = any(view.service_ids.get(name) in view.unplaced for name in row.services)
+    if not waits or row.primary not in view.nodes:
+        return ""
+    unit = unit_of(view, row.primary, row.volumes)
+    live = {
+        (task.service_name, slot_of(task)) for task in view.tasks_on(row.primary) if task.is_live
+    }
+    is_served = any(not live.isdisjoint(essential.slots) for essential in unit.essentials)
+    return "" if is_served else _lack_for_essentials(view, unit, row.primary)
+
+
+def _may_lack(view: View, row: VolumeGroup) -> bool:
+    """Return whether other tasks, or co-located services, can keep the group off a node."""
+    return needs_capacity(view, row) or len(company_of(view, row)[0]) > len(row.services)
+
+
+def _lack_of_company(view: View, row: VolumeGroup, node_id: NodeId) -> str:
+    """Return which service that the group's tasks need neither runs on the node nor can follow."""
+    node, there = view.nodes[node_id], (task for task in view.tasks_on(node_id) if task.is_live)
+    if not (needed := needed_by(view, row.services)):
+        return ""
+    company, rows = company_of(view, row)
+    # A volume without a standby keeps its service, and that service's group, where it is.
+    plain, groups = wishes_in(view).plain, groups_in(view)
+    kept = {spec.name for spec in company if not plain.isdisjoint(volumes_in(spec, 1))}
+    kept |= {other for name in kept if name in groups for other in groups[name].names}
+    movable = (spec for spec in company if spec.name not in kept)
+    able = {spec.name for spec in movable if can_run([spec])(node)} | {
+        x.service_name for x in there
+    }
+    if absent := [name for name in needed if name not in able]:
+        return f"{node.name} cannot run {absent[0]}, which must run beside them"
+    theirs = (group for group in rows if not set(needed).isdisjoint(group.services))
+    return next(filter(None, (why_cannot_start(view, group, node_id) for group in theirs)), "")
+
+
+def _must_fit_whole(view: View, row: VolumeGroup) -> bool:
+    """Return whether the group is better off on its primary than on a node for only some tasks."""
+    primary = view.nodes.get(row.primary)
+    if primary is None or primary.state is not NodeState.READY:
+        return False
+    if primary.is_unhealthy_for_groups or primary.is_shutting_down:
+        return False
+    # A move stops the volume group's other tasks, so the primary seems free until they start again.
+    is_crowded = row.takeover is not None and row.takeover.cause == CROWDED
+    return not is_crowded and not lack_on_primary(view, row)
+
+
+def _lack_for_essentials(
+    view: View, unit: Unit, node_id: NodeId, first: Sequence[Unit] = ()
+) -> str:
+    """Return what the node lacks if no service with a standby fits after those in `first`."""
+
+    def takes_place(one: Unit, part: Unit) -> bool:
+        is_first = one.priority > part.priority and not one.is_essential
+        return is_first and not shortage(view, one, node_id, lesser(view, one.priority))
+
+    lacks = []
+    for part in unit.essentials:
+        names = needed_by(view, [name for name, _ in part.tasks])
+        before = [
+            other for other in unit.parts if other.tasks[0][0] in names or takes_place(other, part)
+        ]
+        lacks.append(shortage(view, part, node_id, lesser(view, part.priority), [*first, *before]))
+    return lacks[0] if lacks and all(lacks) else ""

@@ -17,18 +17,16 @@ from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.priorities import turn_of
 from meshswarm.control.standby.candidates import STALL_MS, can_own, is_open, takers_of
-from meshswarm.control.standby.capacity import lack_of_capacity, lack_on_primary
-from meshswarm.control.standby.leaving import (
+from meshswarm.control.standby.prospects import lack_of_capacity, lack_on_primary, without_capacity
+from meshswarm.control.standby.standbys import (
+    ANSWERING,
     cause_to_leave,
     close_failback,
     is_unsuited,
     stays_in_shutdown,
     users_of,
 )
-from meshswarm.control.standby.prospects import without_capacity
-from meshswarm.control.standby.shapes import stop_in_order, stop_tasks
-from meshswarm.control.standby.standbys import ANSWERING
-from meshswarm.control.standby.wanted import company_of, wishes_in
+from meshswarm.control.standby.wanted import company_of, stop_in_order, stop_tasks, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.text_codes import TOO_OLD
 from meshswarm.formats.wording import span
@@ -271,8 +269,8 @@ def _may_seize(view: View, row: VolumeGroup, now_ms: int) -> bool:
     is_ill = primary.is_unhealthy_for_groups and not primary.suffers(ConditionKind.STOPPING)
     takers = takers_of(view, row)
     nodes = (view.nodes[taker.node_id] for taker in takers if _is_new(row, taker, now_ms))
-    takers = (node for node in nodes if _takes_group(view, row, node))
-    has_candidate = any(not node.description.low_volume_pool for node in takers)
+    suited = (node for node in nodes if _takes_group(view, row, node))
+    has_candidate = any(not node.description.low_volume_pool for node in suited)
     return is_ill and has_candidate and not _is_unused(view, row)
 
 

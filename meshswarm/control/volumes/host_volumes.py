@@ -53,6 +53,13 @@ def volumes_of(spec: TaskSpec) -> dict[str, bool]:
     }
 
 
+def writes_data(spec: ServiceSpec) -> bool:
+    """Return whether the service writes a volume or a path that binds it to its node."""
+    written = {mount.source for mount in spec.task.mounts if not mount.read_only}
+    has_data = data_paths(spec) or written & volumes_of(spec.task).keys()
+    return bool(has_data) and not spec.mode.is_global
+
+
 def volumes_for(spec: TaskSpec, service: str, slot: str) -> dict[str, bool]:
     """Return the volumes as `volumes_of` does, with the names that they have for this slot.
 

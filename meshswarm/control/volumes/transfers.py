@@ -8,14 +8,14 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.occupancy import shortage
 from meshswarm.control.scheduling.priorities import lesser
 from meshswarm.control.scheduling.units import unit_of
-from meshswarm.control.standby.shapes import stop_in_order, stop_tasks
+from meshswarm.control.standby.wanted import stop_in_order, stop_tasks
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.handlers.volume_transfers import MAX_ATTEMPTS
 from meshswarm.store.lookups.standby import group_among
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_to_stop, tasks_using, unfinished
-from meshswarm.store.topics.volume_transfers import AdvanceTransfer
+from meshswarm.store.topics.volumes import AdvanceTransfer
 from meshswarm.store.view import View
 
 STALL_MS = 600_000

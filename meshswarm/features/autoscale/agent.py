@@ -5,17 +5,18 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from meshswarm.agent.last_line import quotable
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
-from meshswarm.agent.serving.stats import MAX_TOGETHER
+from meshswarm.agent.serving.requests import MAX_TOGETHER
+from meshswarm.agent.statuses import quotable
 from meshswarm.agent.task_record import HeldState
+from meshswarm.cluster.agents.node_method import NodeMethod
 from meshswarm.errors import Unavailable
 from meshswarm.formats import codec
 from meshswarm.ids import TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call
 from meshswarm.mesh.requests import Reply, Request
-from meshswarm.model.task_load import (
+from meshswarm.model.autoscale import (
     COMMAND_METHOD,
     NUMBER_S,
     USAGE_METHOD,
@@ -72,3 +73,9 @@ class LoadServer:
         done = await runtime.execute(task_id, wanted.argv, NUMBER_S)
         last_line = quotable(done.output.strip().rpartition("\n")[2])
         return Reply(codec.unstructure(CommandAnswer(code=done.code, last_line=last_line)))
+
+
+# --- access ---------------------------------------------------------------------------------------
+# Let only managers ask agents for the load of tasks.
+
+METHODS = {USAGE_METHOD: NodeMethod(), COMMAND_METHOD: NodeMethod()}

@@ -2,13 +2,13 @@
 
 import asyncio
 import hashlib
-from collections.abc import AsyncIterable, Collection, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.errors import Conflict, Denied, NotFound
+from meshswarm.errors import Conflict, Denied, NotFound, Unavailable
 from meshswarm.features.backup.decide.addresses import shown
 from meshswarm.features.backup.decide.snapshots import (
     MARK,
@@ -18,9 +18,12 @@ from meshswarm.features.backup.decide.snapshots import (
     tag_of,
 )
 from meshswarm.features.backup.restic import Restic, output_of, parsed
-from meshswarm.formats.memory_files import in_memory
-from meshswarm.model.backup import Part
-from meshswarm.model.backup_messages import Opened
+from meshswarm.formats import codec
+from meshswarm.formats.linux_calls import in_memory
+from meshswarm.mesh.node_links import NodeLink
+from meshswarm.mesh.requests import in_parts, whole_of
+from meshswarm.model.backup import Part, Restore
+from meshswarm.model.backup_messages import Opened, ReadOrder
 from meshswarm.model.host_data import literal
 
 STATE_FILE, ARCHIVE_FILE = "cluster.backup", "volume.tar"
@@ -175,3 +178,29 @@ async def break_locks(restic: Restic, dead_hosts: Collection[str]) -> None:
     holders = {(await restic.read("cat", "lock", path))["hostname"] for path in found}
     if holders.issubset(dead_hosts):
         await restic.output("unlock", "--remove-all")
+
+
+# --- calls ----------------------------------------------------------------------------------------
+# Give an agent an order about the repository or a copy, and take its result.
+
+
+async def ordered(link: NodeLink, method: str, order: object) -> bytes:
+    """Return the encoded result. The agent stops working if the caller is cancelled or dies."""
+    async with link.stream(method, None, in_parts(codec.encode(order))) as chunks:
+        async for chunk in chunks:
+            return whole_of(chunk)
+    raise Unavailable("the node stopped without a result")
+
+
+async def archive_from(
+    link: NodeLink, method: str, row: Restore, name: str
+) -> AsyncGenerator[bytes]:
+    """Yield the tar archive of one part of a restore. Raises `Unavailable` if it is cut off."""
+    length, announced = 0, None
+    async with link.stream(method, codec.unstructure(ReadOrder(restore=row, name=name))) as chunks:
+        async for chunk in chunks:
+            if (announced := chunk.body) is None:
+                length += len(piece := whole_of(chunk))
+                yield piece
+    if announced != length:
+        raise Unavailable(f"the node has not sent all of {name}", hint="try again")

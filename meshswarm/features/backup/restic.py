@@ -22,8 +22,8 @@ from typing import Any
 from meshswarm.errors import Conflict, Corrupt, Denied, MeshswarmError, NotFound
 from meshswarm.features.backup.decide.addresses import kind_of, login_in, shown, ssh_target
 from meshswarm.formats import oom_killer
-from meshswarm.formats.memory_files import in_memory
-from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.linux_calls import in_memory
+from meshswarm.formats.wording import plain_line
 from meshswarm.model import oom_scores
 from meshswarm.model.backup_messages import Repository
 

@@ -5,11 +5,13 @@ import stat
 from pathlib import Path
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.cluster.agents.node_method import NodeMethod
 from meshswarm.errors import Denied, Invalid, Unavailable
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call
 from meshswarm.mesh.requests import Reply, Request
+from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.host_data import LOOK_METHOD, Content, PathLook, is_path
 
 MAX_PATHS = 10_000
@@ -55,3 +57,9 @@ def _content(path: Path, found: os.stat_result) -> Content:
     except PermissionError:  # a database keeps its folder to itself
         return Content.DATA
     return Content.DATA if has_data else Content.EMPTY
+
+
+# --- access ---------------------------------------------------------------------------------------
+# Let clients that may deploy ask what lies at a path of a node's host.
+
+METHODS = {LOOK_METHOD: NodeMethod(need=Need(AccessRole.DEPLOY, "looking at paths of hosts"))}

@@ -5,8 +5,8 @@ from meshswarm.errors import Denied
 from meshswarm.features.images.leader import check_needs
 from meshswarm.formats import codec
 from meshswarm.model.access import AccessRole, Need
-from meshswarm.model.image import DIGEST, short
-from meshswarm.model.image_messages import (
+from meshswarm.model.image import (
+    DIGEST,
     EXPORT,
     FETCH,
     INVENTORY,
@@ -17,6 +17,7 @@ from meshswarm.model.image_messages import (
     TIDY,
     ManifestRequest,
     Read,
+    short,
 )
 from meshswarm.store.view import View
 

@@ -11,8 +11,7 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.mesh.requests import whole_of
-from meshswarm.model.image import Image
-from meshswarm.model.image_messages import INVENTORY, Inventory
+from meshswarm.model.image import INVENTORY, Image, Inventory
 from meshswarm.model.node import NodeState
 from meshswarm.store.lookups.images import engine_nodes
 from meshswarm.store.view import View

@@ -9,8 +9,7 @@ from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import NODES, PeerRole
 from meshswarm.mesh.requests import Reply, Request, in_parts
-from meshswarm.model.image import Image, short
-from meshswarm.model.image_messages import DUTIES, FIND, Duties, ImageSource, Location
+from meshswarm.model.image import DUTIES, FIND, Duties, Image, ImageSource, Location, short
 from meshswarm.model.node import Node, NodeRole
 from meshswarm.model.service import RuntimeKind
 from meshswarm.store.lookups.images import (

@@ -13,7 +13,7 @@ from meshswarm.features.images.holders import ANSWER_S, Reach, find_holders
 from meshswarm.features.images.leader import needed_by_keeper
 from meshswarm.formats.text_codes import ON_NO_NODE
 from meshswarm.ids import NodeId, ServiceId
-from meshswarm.model.image_messages import KEEP
+from meshswarm.model.image import KEEP
 from meshswarm.store.commands import RetryService
 from meshswarm.store.lookups.images import engine_nodes
 from meshswarm.store.view import View

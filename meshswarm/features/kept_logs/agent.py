@@ -17,17 +17,21 @@ from pathlib import Path
 from attrs import Factory, define, evolve
 
 from meshswarm.agent.runtimes.interface import DamagedLog, LogLine, Runtime
-from meshswarm.agent.serving.logs import Fullness, chunks_of
+from meshswarm.agent.serving.requests import Fullness, chunks_of
 from meshswarm.agent.task_record import HeldState, TaskRecord
+from meshswarm.cluster.agents.node_method import NodeMethod
 from meshswarm.errors import Corrupt, MeshswarmError, NotFound
 from meshswarm.formats import codec
 from meshswarm.formats.text_codes import COPYING, ROTATED
 from meshswarm.ids import TaskId
 from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
+from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.kept_logs import (
     KEPT_BYTES,
     KEPT_DAYS,
     KEPT_TASKS,
+    LIST_KEPT,
+    READ_KEPT,
     TASK_BYTES,
     TASK_LINES,
     KeptLog,
@@ -320,3 +324,11 @@ def _lines(path: Path, tail: int | None) -> Iterator[list[LogLine]]:
         deque(islice(file, skipped), maxlen=0)
         while some := file.readlines(PIECE_BYTES):
             yield [LogLine(stream=x[0], at_ms=x[1], text=x[2]) for x in map(json.loads, some)]
+
+
+# --- access ---------------------------------------------------------------------------------------
+# Let each client read the kept logs of the stacks that it may see.
+
+METHODS = dict.fromkeys(
+    (LIST_KEPT, READ_KEPT), NodeMethod(need=Need(AccessRole.VIEW), is_by_stack=True)
+)

@@ -5,10 +5,10 @@ from collections.abc import Iterable
 from attrs import evolve
 
 from meshswarm.ids import ServiceId
-from meshswarm.model.last_words import MAX_BYTES, MAX_LINES, KeptLine, failure_order
+from meshswarm.model.kept_logs import MAX_BYTES, MAX_LINES, KeptLine, failure_order
 from meshswarm.model.node import NodeState
 from meshswarm.model.task import Task, TaskState
-from meshswarm.store.lookups.last_words import next_to_go, words_of
+from meshswarm.store.lookups.vitals import next_to_go, words_of
 from meshswarm.store.view import View
 
 AT_ONCE = 4

@@ -14,9 +14,9 @@ from meshswarm.features.last_words.decide import due_tasks, lacks_words, last_of
 from meshswarm.formats import codec
 from meshswarm.ids import TaskId
 from meshswarm.mesh.peers import Lane
-from meshswarm.model.last_words import MAX_LINES, KeptLine
+from meshswarm.model.kept_logs import MAX_LINES, KeptLine
 from meshswarm.model.task import Task
-from meshswarm.store.topics.last_words import KeepLastWords
+from meshswarm.store.topics.vitals import KeepLastWords
 from meshswarm.store.view import Key, Table, View
 
 log = logging.getLogger("meshswarm.last_words")

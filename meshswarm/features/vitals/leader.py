@@ -6,11 +6,16 @@ Each manager does this by itself, so a new leader has the same past, and any man
 import asyncio
 import logging
 import math
+import os
+import struct
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
+
+import attrs
 
 from meshswarm.answers import NodeStats
 from meshswarm.cluster.clients.rpc_handlers import USERS
@@ -18,10 +23,9 @@ from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.entry.services import goes_to_zero, is_routed
 from meshswarm.entry.traffic import CLIENTS, Counts
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.vitals import week
 from meshswarm.features.vitals.decide import releases
 from meshswarm.features.vitals.decide.points import Measurement, points_of
-from meshswarm.features.vitals.decide.requests import (
+from meshswarm.features.vitals.decide.releases import (
     Counters,
     Interval,
     baseline,
@@ -32,7 +36,7 @@ from meshswarm.features.vitals.decide.requests import (
     total,
 )
 from meshswarm.formats import codec
-from meshswarm.ids import NodeId, ServiceId, TaskId
+from meshswarm.ids import NodeId, ServiceId, TaskId, digest_id
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.mesh.peers import Lane
@@ -40,7 +44,7 @@ from meshswarm.mesh.requests import Reply, Request, in_parts
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service
-from meshswarm.model.vitals import ANSWERS, NOW, WEEK
+from meshswarm.model.vitals import ANSWERS, NOW, STEP_MS, WEEK, WEEK_MS, Point
 from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.vitals import observation_of
@@ -98,7 +102,7 @@ class Vitals:
 
     async def _tell_week(self, request: Request) -> Reply:
         subject = codec.structure(request.body, str)
-        points = await asyncio.to_thread(week.read_points, self._folder, subject, self._now_ms())
+        points = await asyncio.to_thread(read_points, self._folder, subject, self._now_ms())
         return Reply(None, (codec.encode(points),))
 
     async def _look(self) -> None:
@@ -200,7 +204,7 @@ class Vitals:
         answers, self._answers = self._answers, defaultdict(Counts)
         if before.nodes and nodes:
             points = points_of(self._feed.view, before, self._measured, answers)
-            await asyncio.to_thread(week.add_points, self._folder, points, self._now_ms())
+            await asyncio.to_thread(add_points, self._folder, points, self._now_ms())
 
 
 def _serves(service: Service) -> bool:
@@ -222,3 +226,67 @@ async def _repeat(work: Callable[[], Awaitable[None]], pause_s: float) -> None:
             log.warning("cannot record the vitals: %s", error)
         except Exception:  # a manager is worth more than its measurements
             log.exception("cannot record the vitals")
+
+
+# --- week -----------------------------------------------------------------------------------------
+# Keep a week of points in one file for each subject. All calls block.
+#
+# A file is a ring with one record for each step. A record names its step, so old ones need no
+# deleting. Nothing is synced: a power cut may cost the last points.
+
+MAX_SUBJECTS = 1_000
+"""How many nodes and services have curves. The file of each has at most 48 kB."""
+
+_RECORD = struct.Struct("<IH4f2?")
+"""The number of the step and of its measurements, the sums of the four values, and two marks.
+The sum of a value that was never measured in the step is NaN."""
+
+
+def add_points(folder: Path, points: Iterable[tuple[str, Point]], now_ms: float = math.inf) -> None:
+    """Add these points. Delete the files beyond the limit, and those that are a week old both at
+    `now_ms` and by this host's clock."""
+    folder.mkdir(exist_ok=True)
+    for subject, point in islice(points, MAX_SUBJECTS):
+        path = folder / digest_id("curve", subject)
+        path.touch(0o600)
+        with path.open("r+b") as file:
+            _add(file.fileno(), point)
+    now_s = min(now_ms / 1_000, time.time_ns() / 1e9)
+    ages = sorted((now_s - path.stat().st_mtime, path) for path in folder.iterdir())
+    for number, (age_s, path) in enumerate(ages):
+        if number >= MAX_SUBJECTS or 1_000 * age_s > WEEK_MS:
+            path.unlink()
+
+
+def _add(descriptor: int, point: Point) -> None:
+    step = point.at_ms // STEP_MS
+    values = [1, *(math.nan if value is None else value for value in attrs.astuple(point)[1:])]
+    place = step % (WEEK_MS // STEP_MS) * _RECORD.size
+    known, *sums = _RECORD.unpack(
+        os.pread(descriptor, _RECORD.size, place).ljust(_RECORD.size, b"\0")
+    )
+    if known == step and (number := sums[0]):
+        values = [_sum(total, number, value) for total, value in zip(sums, values, strict=True)]
+    os.pwrite(descriptor, _RECORD.pack(step, *values), place)
+
+
+def _sum(total: float, number: int, value: float) -> float:
+    """Add a value to the total of `number` others. Unknown values count as average."""
+    if math.isnan(total):
+        return value * (number + 1)
+    return total + (total / number if math.isnan(value) else value)
+
+
+def read_points(folder: Path, subject: str, now_ms: int) -> list[Point]:
+    """Return the subject's points of the last week, the oldest first."""
+    path, points = folder / digest_id("curve", subject), []
+    data = path.read_bytes() if path.exists() else b""
+    whole = data[: len(data) - len(data) % _RECORD.size]
+    for step, number, *sums, has_release, has_takeover in sorted(_RECORD.iter_unpack(whole)):
+        if number and 0 <= now_ms - step * STEP_MS < WEEK_MS:
+            *uses, requests, errors = (total / number for total in sums)
+            cores, memory = (None if math.isnan(use) else use for use in uses)
+            points.append(
+                Point(step * STEP_MS, cores, memory, requests, errors, has_release, has_takeover)
+            )
+    return points

@@ -10,7 +10,7 @@ from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.volume_backup import BackupSource, Upload, name_parts
 from meshswarm.store.command_access import Touched, check_stacks
 from meshswarm.store.guards.powers import check_entering
-from meshswarm.store.lookups.volume_backups import NodeDown, source_of
+from meshswarm.store.lookups.volume_transfers import NodeDown, source_of
 from meshswarm.store.view import View
 
 

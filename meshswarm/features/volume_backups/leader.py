@@ -19,8 +19,7 @@ from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.job import Run, RunPhase, RunReason
 from meshswarm.model.volume_backup import KEEP, TIMEOUT_S, BackupSpec, KeepOrder, backup_name
 from meshswarm.pacing.waiting import wait_at_most
-from meshswarm.store.lookups.volume_backups import NodeDown, keeper_of, source_of
-from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volume_transfers import NodeDown, keeper_of, name_of, source_of
 from meshswarm.store.topics.jobs import SetRun
 from meshswarm.store.view import Table, View
 

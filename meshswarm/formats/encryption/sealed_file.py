@@ -19,7 +19,7 @@ from typing import BinaryIO, Protocol
 from attrs import frozen
 
 from meshswarm.errors import Corrupt
-from meshswarm.formats.encryption.data_keys import OVERHEAD_BYTES, DataKey, KeyRing
+from meshswarm.formats.encryption.key_file import OVERHEAD_BYTES, DataKey, KeyRing
 
 BLOCK_BYTES = 64 << 10
 

@@ -9,7 +9,7 @@ from meshswarm.reports.problems.codes import ADVICE, WARNING, Code, Severity
 from meshswarm.reports.problems.problem import Problem, run
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import groups_by_volume
-from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.view import View
 
 ENABLE = "meshswarm backup enable REPOSITORY"

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from attrs import evolve
 
-from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.wording import plain_line
 from meshswarm.model.git import GitStack, SyncOutcome, summary_of
 from meshswarm.reports.git import drift_line, outcome_remark, reason_line
 from meshswarm.reports.problems.codes import Code

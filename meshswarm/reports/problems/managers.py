@@ -19,8 +19,7 @@ from meshswarm.reports.managers import (
     without_leader,
 )
 from meshswarm.reports.problems.codes import ADVICE, WARNING, Code
-from meshswarm.reports.problems.measures import ClockReading
-from meshswarm.reports.problems.problem import Problem, run
+from meshswarm.reports.problems.problem import ClockReading, Problem, run
 from meshswarm.store.view import View
 
 THIS_MACHINE = "this machine"

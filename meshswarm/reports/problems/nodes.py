@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from attrs import evolve
 
 from meshswarm.control.nodes.drain import why_here
-from meshswarm.control.nodes.mass_outage import MAX_NAMED, is_held
+from meshswarm.control.nodes.states import MAX_NAMED, is_held
 from meshswarm.formats.text_codes import GONE
 from meshswarm.formats.wording import first_few, listed, size
 from meshswarm.model import disk_use
@@ -15,7 +15,7 @@ from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.oom_scores import REPORTED_S
 from meshswarm.model.service import RuntimeKind
 from meshswarm.network.endpoints import network_problems
-from meshswarm.reports.explain.standby_losses import lost_ms_of, switched
+from meshswarm.reports.explain.standby import lost_ms_of, switched
 from meshswarm.reports.overlay import Overlay
 from meshswarm.reports.problems.codes import NOTE, Code
 from meshswarm.reports.problems.problem import Problem, Remedy, run

@@ -17,11 +17,10 @@ from meshswarm.model.service import Service
 from meshswarm.model.stack_revision import RevisionOutcome
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.vitals import Requests
-from meshswarm.reports.explain.outages import Outage, outage_of
 from meshswarm.reports.explain.replicas import Replica, explanation, replica_of
 from meshswarm.reports.explain.rollout import why_rollout_waits
 from meshswarm.reports.explain.slots import is_known_well, is_unwatched
-from meshswarm.reports.explain.ways_out import ways_out
+from meshswarm.reports.explain.ways_out import Outage, outage_of, ways_out
 from meshswarm.reports.problems.codes import ERROR, NOTE, WARNING, Code
 from meshswarm.reports.problems.problem import Problem, Remedy, run
 from meshswarm.reports.wording import Tone, node_name

@@ -6,9 +6,8 @@ from functools import partial
 from attrs import evolve, frozen
 
 from meshswarm.control.nodes.liveness import LivenessPolicy
+from meshswarm.control.standby import prospects
 from meshswarm.control.standby.candidates import takers_of
-from meshswarm.control.standby.capacity import any_lack, lack_everywhere, lack_on_primary
-from meshswarm.control.standby.prospects import last_retained, prospect_of, without_capacity
 from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.control.standby.takeovers import Wait, best_offer, patience_ms, wait_of
 from meshswarm.control.standby.wanted import Wanted, slots_to_carry, wishes_in
@@ -28,15 +27,11 @@ from meshswarm.model.standby import (
     VolumeGroup,
 )
 from meshswarm.model.volume import HeldVolumes
-from meshswarm.reports.explain import standby_losses as losses
-from meshswarm.reports.explain.standby import copy_state, has_sync, is_deputised, takers_in_words
-from meshswarm.reports.explain.standby_joins import divisions
-from meshswarm.reports.explain.standby_losses import short_title
+from meshswarm.reports.explain import standby as words
 from meshswarm.reports.explain.ways_out import failback
 from meshswarm.reports.problems.codes import ADVICE, NOTE, WARNING, Code
-from meshswarm.reports.problems.measures import START
 from meshswarm.reports.problems.nodes import after_old_data
-from meshswarm.reports.problems.problem import Problem, Remedy, run
+from meshswarm.reports.problems.problem import START, Problem, Remedy, run
 from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MAX_VOLUMES
 from meshswarm.store.lookups.standby import (
     can_start_groups,
@@ -99,7 +94,7 @@ def findings(view: View, now_ms: int, service: str | None = None) -> Iterator[Gr
     for wanted in wishes.groups:
         yield from of(tuple(member.name for member in wanted.members), _unformed(view, wanted))
     for unit in wishes.units:
-        divided = (_divided(view, *division) for division in divisions(view, unit, wishes))
+        divided = (_divided(view, *division) for division in words.divisions(view, unit, wishes))
         yield from of(tuple(member.name for member in unit.members), divided)
 
 
@@ -135,7 +130,7 @@ def _of_unnamed(view: View, held: HeldVolumes) -> Iterator[GroupFinding]:
 def _of_volume_group(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
     volume, primary = row.main_volume, name_of(view, row.primary)
     yield from _of_history(view, row, now_ms)
-    if back := losses.failback(view, row):
+    if back := words.failback(view, row):
         said, harm = f"{volume} can return to its former primary", "later writes are lost"
         remedies = (Remedy("failback", "fail back", harm, back.command, volume),)
         found = GroupFinding(Code.FAILBACK_OFFERED, volume, said, back.text, remedies=remedies)
@@ -146,9 +141,9 @@ def _of_volume_group(view: View, row: VolumeGroup, now_ms: int) -> Iterator[Grou
         yield from _of_unhealthy_primary(view, row)
         yield from _of_full_primary(view, row)
     if row.obstacle:
-        said = f"{primary} cannot set up or copy {short_title(row)}"
+        said = f"{primary} cannot set up or copy {words.short_title(row)}"
         yield GroupFinding(Code.VOLUME_BLOCKED, volume, said, row.obstacle, node=primary)
-    if row.failure and now_ms < row.failed_ms + losses.LOSS_TOLD_MS:
+    if row.failure and now_ms < row.failed_ms + words.LOSS_TOLD_MS:
         said = f"{volume} stays on {primary}, since its move failed"
         failure = in_words(row.failure)
         yield GroupFinding(Code.VOLUME_STRANDED, volume, said, failure, since_ms=row.failed_ms)
@@ -168,13 +163,13 @@ def _of_places(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFindi
     yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
     yield from (_weak(row, reason) for reason in (*_crowding(view, row), *_weak_votes(view, row)))
     if why := tuple(failed_checks(view, row)):
-        said = f"{short_title(row)} lacks a standby that can take over"
+        said = f"{words.short_title(row)} lacks a standby that can take over"
         code, is_due = Code.STANDBY_MISSING, not _gets_new_copy(view, row)
         yield GroupFinding(code, row.main_volume, said, why[0], more=why[1:], is_due=is_due)
 
 
 def _weak(row: VolumeGroup, why: str) -> GroupFinding:
-    said = f"{short_title(row)} is not protected"
+    said = f"{words.short_title(row)} is not protected"
     return GroupFinding(Code.STANDBY_WEAK, row.main_volume, said, why)
 
 
@@ -184,7 +179,7 @@ def _of_only_node(row: VolumeGroup) -> Iterator[GroupFinding]:
     yield GroupFinding(
         Code.STANDBY_MISSING,
         row.main_volume,
-        f"{short_title(row)} has no copy yet",
+        f"{words.short_title(row)} has no copy yet",
         "the cluster has only one node",
         more=("it gets a copy when a second node joins",),
         severity=ADVICE,
@@ -201,20 +196,20 @@ def _remarks(row: VolumeGroup) -> Iterator[GroupFinding]:
 
 def _of_history(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
     """Yield what the takeovers and the failback of the last day have lost."""
-    volume, name, last = row.main_volume, short_title(row), row.last_switch
-    recent = [switch for switch in row.history if now_ms < switch.at_ms + losses.LOSS_TOLD_MS]
+    volume, name, last = row.main_volume, words.short_title(row), row.last_switch
+    recent = [switch for switch in row.history if now_ms < switch.at_ms + words.LOSS_TOLD_MS]
     for back in [switch for switch in recent if switch.cause == FAILBACK][-1:]:
         said = f"{name} has given up writes in a failback"
-        found = _of_loss(view, row, back, said, losses.switched(view, row, back), now_ms)
+        found = _of_loss(view, row, back, said, words.switched(view, row, back), now_ms)
         yield evolve(found, lost_ms=None, is_due=False)  # there may have been no writes
-    if lost := losses.recent_losses(row, now_ms):
-        said = losses.losses_in_words(view, row, lost)
+    if lost := words.recent_losses(row, now_ms):
+        said = words.losses_in_words(view, row, lost)
         found = _of_loss(view, row, lost[-1], said, in_words(lost[-1].cause), now_ms)
-        earlier = (f"earlier, {losses.switched(view, row, switch)}" for switch in lost[-2:-5:-1])
+        earlier = (f"earlier, {words.switched(view, row, switch)}" for switch in lost[-2:-5:-1])
         yield evolve(found, more=(*found.more, *earlier))
-    if last and last in recent and last.kind is TakeoverKind.LOST and losses.lost_ms_of(last) == 0:
+    if last and last in recent and last.kind is TakeoverKind.LOST and words.lost_ms_of(last) == 0:
         said, source = f"{name} has failed over", name_of(view, last.source)
-        how = losses.switched(view, row, last)
+        how = words.switched(view, row, last)
         yield GroupFinding(Code.TAKEN_OVER, volume, said, how, since_ms=last.at_ms, node=source)
 
 
@@ -229,7 +224,7 @@ def _of_loss(
         more = [f"{source} may have nothing left of those writes"]
     elif last.source in view.nodes and not is_well and last.cause != FAILBACK:
         more = [f"once {source} works again, it retains those that reached its disk"]
-    is_new = now_ms < last.at_ms + losses.LOSS_ALERT_MS
+    is_new = now_ms < last.at_ms + words.LOSS_ALERT_MS
     return GroupFinding(
         Code.WRITES_LOST,
         row.main_volume,
@@ -239,7 +234,7 @@ def _of_loss(
         severity=WARNING if is_new else NOTE,
         since_ms=last.at_ms,
         node=source if _is_away_since(view, last) else "",
-        lost_ms=losses.lost_ms_of(last),
+        lost_ms=words.lost_ms_of(last),
         is_due=is_new,
         occurrence=f"{last.at_ms} {last.lost_ms}",
     )
@@ -256,13 +251,13 @@ def _of_unhealthy_primary(view: View, row: VolumeGroup) -> Iterator[GroupFinding
     if not primary.is_unhealthy_for_groups or primary.suffers(ConditionKind.STOPPING):
         return
     why, remedies = "no node that could run it has a copy that is in sync", run(HELP)
-    if crowded := without_capacity(view, row):
+    if crowded := prospects.without_capacity(view, row):
         why, remedies = crowded.text, run(crowded.command)
-    elif takers := takers_in_words(view, row):
+    elif takers := words.takers_in_words(view, row):
         why = f"the copy on {takers} can take over"
         harm = "nothing is lost" if row.stream.sync else "it may lack the last writes"
         remedies = (Remedy("wait", f"repair {primary.name}"), _take_over(row, takers, harm))
-    said = f"{short_title(row)} is still on {primary.name}, which is unhealthy"
+    said = f"{words.short_title(row)} is still on {primary.name}, which is unhealthy"
     found = GroupFinding(
         Code.VOLUME_STRANDED, volume, said, why, remedies=remedies, node=primary.name
     )
@@ -277,17 +272,17 @@ def _take_over(row: VolumeGroup, takers: str, harm: str) -> Remedy:
 
 def _of_full_primary(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
     """Yield what helps if the volume group's tasks wait for capacity on its own node."""
-    if lack := lack_on_primary(view, row):
+    if lack := prospects.lack_on_primary(view, row):
         where = primary = name_of(view, row.primary)
         if not row.policy.streams:
             where += " or on a standby"
-        elif row.stream.sync and has_sync(view, row):
+        elif row.stream.sync and words.has_sync(view, row):
             where += f" or {name_of(view, row.stream.sync)}"
         step = f"free capacity on {where}"
         yield GroupFinding(
             Code.VOLUME_STRANDED,
             row.main_volume,
-            f"the tasks with {short_title(row)} cannot start",
+            f"the tasks with {words.short_title(row)} cannot start",
             lack,
             more=(step,),
             remedies=(Remedy("repair", step, command=f"meshswarm node ps {primary}"),),
@@ -295,7 +290,8 @@ def _of_full_primary(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
 
 
 def _crowding(view: View, row: VolumeGroup) -> Iterator[str]:
-    if lack := lack_everywhere(any_lack(view, row, x.node_id) for x in takers_of(view, row)):
+    lacks = (prospects.any_lack(view, row, taker.node_id) for taker in takers_of(view, row))
+    if lack := prospects.lack_everywhere(lacks):
         yield f"the tasks with {row.title} fit on no standby, since {lack}"
 
 
@@ -327,9 +323,9 @@ def _weak_votes(view: View, row: VolumeGroup, title: str = "the data") -> Iterat
 
 def under_way(view: View, row: VolumeGroup, takeover: Takeover) -> GroupFinding:
     """Return what the takeover waits for."""
-    volume, name, primary = row.main_volume, short_title(row), name_of(view, row.primary)
+    volume, name, primary = row.main_volume, words.short_title(row), name_of(view, row.primary)
     found = partial(GroupFinding, subject=volume, since_ms=takeover.began_ms, node=primary)
-    takers = takers_in_words(view, row)
+    takers = words.takers_in_words(view, row)
     if takeover.target is not None:
         target = name_of(view, takeover.target)
         step = f"{target} has the last writes" if takeover.is_stopped else "its tasks have stopped"
@@ -341,7 +337,7 @@ def under_way(view: View, row: VolumeGroup, takeover: Takeover) -> GroupFinding:
         return found(
             Code.TAKEOVER_RUNNING, headline=said, reason=in_words(takeover.cause), more=more
         )
-    if is_deputised(view, row):
+    if words.is_deputised(view, row):
         start = Remedy("wait", f"start the node on {primary}", command=START, node=primary)
         return found(
             Code.STANDBY_BEHIND,
@@ -368,18 +364,18 @@ def _awaiting_person(view: View, row: VolumeGroup, wait: Wait) -> tuple[str, tup
     """Return why a takeover waits for a person, and what helps apart from the primary's return."""
     best = best_offer(view, row)
     if wait is Wait.CONSENT and best is not None:
-        taker, lack = name_of(view, best[0]), losses.lack_of(view, row, best[1])
+        taker, lack = name_of(view, best[0]), words.lack_of(view, row, best[1])
         is_limited = not (row.policy.streams or row.policy.bears(best[1].lacks_ms))
         limit = f", and `max_loss` is {seconds(row.policy.max_loss_s)}" * is_limited
         remedy = _take_over(row, taker, f"it loses {lack}")
         return f"the copy on {taker} may lack {lack}{limit}", (remedy,)
-    way = prospect_of(view, row)
-    if wait is not Wait.CAPACITY and (takers := takers_in_words(view, row)):
+    way = prospects.prospect_of(view, row)
+    if wait is not Wait.CAPACITY and (takers := words.takers_in_words(view, row)):
         return way.text, (_take_over(row, takers, "it may lack the last writes"),)
     if all(is_lost(view, node_id) for node_id in whole_copies(view, row)):
         data_way = prospect_of_data(view, row)
         empty = Remedy("empty", "start empty", "the data is given up", data_way.command)
-        lost = last_retained(view, row)
+        lost = prospects.last_retained(view, row)
         return data_way.text, (failback(view, row, lost), empty) if lost else (empty,)
     return way.text, run(way.command)
 
@@ -393,7 +389,7 @@ def _of_copies(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFindi
     if present < row.policy.copies:
         has = f"only {present} of {row.policy.copies} standbys" if present else "no standby"
         needs = "an active node that can run its services and has space in its volume pool"
-        said, more = f"{short_title(row)} has {has}", (f"a copy needs {needs}",)
+        said, more = f"{words.short_title(row)} has {has}", (f"a copy needs {needs}",)
         yield GroupFinding(Code.STANDBY_MISSING, row.main_volume, said, more=more)
 
 
@@ -404,12 +400,12 @@ def _lost(view: View) -> str:
 
 
 def _of_copy(view: View, row: VolumeGroup, standby: Standby, now_ms: int) -> Iterator[GroupFinding]:
-    node, state = view.nodes[standby.node_id], copy_state(view, row, standby)
+    node, state = view.nodes[standby.node_id], words.copy_state(view, row, standby)
     found = partial(GroupFinding, subject=row.main_volume, node=node.name)
-    copy, away = f"the copy of {short_title(row)} on {node.name}", Code.STANDBY_AWAY
+    copy, away = f"the copy of {words.short_title(row)} on {node.name}", Code.STANDBY_AWAY
     if is_lost(view, node.id) or node.why_unhealthy:
         state = "unhealthy" if node.why_unhealthy else "down"
-        said = f"the standby of {losses.app_title(view, row)} on {node.name} is {state}"
+        said = f"the standby of {words.app_title(view, row)} on {node.name} is {state}"
         yield found(away, headline=said, since_ms=node.since_ms)
     elif standby.obstacle or standby.state is CopyState.BEHIND:
         yield found(

@@ -13,8 +13,8 @@ from attrs import evolve
 from meshswarm.formats.text_codes import without_output
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.backup import TRIAL, Restore
-from meshswarm.model.config import PATH_LABEL, UNDATED_LABEL, Config
 from meshswarm.model.docker_objects import PostedService
+from meshswarm.model.file import PATH_LABEL, UNDATED_LABEL, Config
 from meshswarm.model.git import GitStack, summary_of
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.stack_revision import StackRevision

@@ -7,7 +7,7 @@ from meshswarm.model.autoscale import Autoscale, Scaling, Step, StepReason
 from meshswarm.model.autoscale_checks import unmeasurable
 from meshswarm.model.service import Mode, Service, ServiceSpec
 from meshswarm.store.outcome import Effects
-from meshswarm.store.topics.autoscale import StepReplicas
+from meshswarm.store.topics.pools import StepReplicas
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 

@@ -36,8 +36,7 @@ from meshswarm.store.lookups.backups import (
     plan_of,
     restores_under_way,
 )
-from meshswarm.store.lookups.volume_backups import is_lost
-from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics import backups as commands
 from meshswarm.store.transaction import Transaction

@@ -5,8 +5,7 @@ from collections.abc import Sequence
 
 from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.formats.making import maker
-from meshswarm.model.config import Config
-from meshswarm.model.file import FileKind
+from meshswarm.model.file import Config, FileKind
 from meshswarm.store.commands import PutConfig
 from meshswarm.store.handlers import files
 from meshswarm.store.outcome import Effects

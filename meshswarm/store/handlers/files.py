@@ -15,10 +15,10 @@ from meshswarm.entry.services import tls_secrets
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, ServiceId, Version
-from meshswarm.model.config import Config
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import (
     OF_ONE_OFF,
+    Config,
     FileKind,
     FileUse,
     KeptFile,

@@ -8,9 +8,8 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import JobId, ServiceId, Version, digest_id
-from meshswarm.model.dependency import Condition, Dependency
-from meshswarm.model.job import FireVerdict, Job, JobSpec, Run, Trigger
-from meshswarm.model.service import Service
+from meshswarm.model.job import FireVerdict, Job, JobSpec, Run, Trigger, cron_job_of, is_cron_job
+from meshswarm.model.service import Condition, Dependency, Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.handlers import files
 from meshswarm.store.outcome import Effects
@@ -277,3 +276,25 @@ def _job(transaction: Transaction, job_id: JobId) -> Job:
     if job is None:
         raise NotFound(f"there is no job {job_id!r}", hint="meshswarm job ls")
     return job
+
+
+# --- cron services --------------------------------------------------------------------------------
+# Keep a job beside each service that Docker's clients post with the labels of swarm-cronjob.
+#
+# The service stays, so that those clients can inspect, update and remove it. The job has its name.
+
+
+def job_beside(view: View, service: Service | None) -> Job | None:
+    """Return the job that runs this service on its schedule; None for other services."""
+    if service is None or service.id not in view.posted_services or not is_cron_job(service.spec):
+        return None
+    job = view.job_named(service.spec.name)
+    return job if job is not None and job.spec.stack == service.spec.stack else None
+
+
+def follow(transaction: Transaction, before: Service | None, spec: ServiceSpec | None) -> None:
+    """Create, change or delete the job of a service that gets this spec, or is removed."""
+    if spec is not None and is_cron_job(spec):
+        put_job(transaction, spec.stack, cron_job_of(spec))
+    elif (job := job_beside(transaction.view, before)) is not None:
+        drop_job(transaction, job)

@@ -8,12 +8,11 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import TaskId
-from meshswarm.model import addresses
-from meshswarm.model.network import Network
+from meshswarm.model.network import MAX_ADDRESSED_TASKS, NODES, TASKS, Network, free_address
 from meshswarm.model.task import Task
 from meshswarm.store.lookups.standby import standby_addresses
 from meshswarm.store.outcome import Effects
-from meshswarm.store.topics.networks import ForgetNetwork, NumberNode, PutNetwork
+from meshswarm.store.topics.cluster import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 
@@ -24,7 +23,7 @@ def number_node(transaction: Transaction, command: NumberNode) -> Effects:
     node, number = nodes.get(command.node_id), command.number
     if node is None:
         raise NotFound(f"there is no node {command.node_id!r}")
-    if number and number not in addresses.NODES:
+    if number and number not in NODES:
         raise Invalid(f"a node cannot have the number {number}")
     if number and any(other.number == number and other is not node for other in nodes.values()):
         raise Conflict(f"another node has the number {number}")
@@ -78,10 +77,10 @@ class Addressing:
     def _take(self, network: Network, task: Task) -> str | None:
         given = self._given.setdefault(network.name, {})
         held = cast(MutableMapping[str, TaskId], self._view.addresses.get(network.name, {}))
-        if len(given) + len(held) >= addresses.MAX_ADDRESSED_TASKS:
+        if len(given) + len(held) >= MAX_ADDRESSED_TASKS:
             return None
         taken = ChainMap(given, held, self._of_standbys)
-        address = addresses.free_address(network.subnet, addresses.TASKS, task.id, taken)
+        address = free_address(network.subnet, TASKS, task.id, taken)
         if address is not None:
             given[address] = task.id
         return address

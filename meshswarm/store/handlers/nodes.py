@@ -6,7 +6,7 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import Version
-from meshswarm.model.last_words import MAX_BYTES, MAX_LINES, LastWords
+from meshswarm.model.kept_logs import MAX_BYTES, MAX_LINES, LastWords
 from meshswarm.model.node import (
     MAX_EVENTS,
     UNHEALTHY_EVENT,
@@ -21,11 +21,11 @@ from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.model.volume import MountKind
 from meshswarm.store.commands import MoveTasks, UpdateNode
 from meshswarm.store.handlers.volumes import forget_node_volumes
-from meshswarm.store.lookups.last_words import next_to_go
 from meshswarm.store.lookups.standby_prospects import groups_keeping
+from meshswarm.store.lookups.vitals import next_to_go
 from meshswarm.store.outcome import Effects
-from meshswarm.store.topics.last_words import KeepLastWords
 from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent, SetConditions
+from meshswarm.store.topics.vitals import KeepLastWords
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 

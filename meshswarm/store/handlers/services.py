@@ -1,5 +1,7 @@
 """Carry out users' commands about stacks, services and replicas."""
 
+from collections.abc import Iterable
+
 from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
@@ -17,8 +19,7 @@ from meshswarm.store.commands import (
     SetGrace,
     UseNewest,
 )
-from meshswarm.store.dependency_cycles import refuse_circle
-from meshswarm.store.handlers import autoscale, cron_services, files, jobs, runs
+from meshswarm.store.handlers import autoscale, files, jobs, runs
 from meshswarm.store.handlers.nodes import MAX_DRAIN_S
 from meshswarm.store.handlers.rollouts import reload, restart_dependents, roll_out, service_with
 from meshswarm.store.lookups.docker_swarm import swarm_of
@@ -179,7 +180,7 @@ def set_grace(transaction: Transaction, command: SetGrace) -> Effects:
 def remove_service(transaction: Transaction, command: RemoveService) -> Effects:
     """Delete one service. Without `keeps_stack`, an empty stack goes too."""
     service = service_with(transaction, command.service_id)
-    cron_services.follow(transaction, service, None)
+    jobs.follow(transaction, service, None)
     transaction.drop_service(service)
     files.drop_of_one_off(transaction, service.spec.task)
     _drop_if_empty(transaction, service.spec.stack, keeps=command.keeps_stack)
@@ -324,3 +325,47 @@ def _touch_stack(
         present, changed = evolve(present, outlives_parts=False), True
     if changed:
         transaction.put_stack(evolve(present, updated_at_ms=view.clock_ms))
+
+
+# --- dependency cycles ----------------------------------------------------------------------------
+# Refuse services that wait for each other to start.
+
+
+def refuse_circle(view: View, names: Iterable[str]) -> None:
+    """Raise `Invalid` if one of these services depends on itself, directly or through others."""
+    done: set[str] = set()
+    for name in names:
+        circle = _circle(view, name, done)
+        if circle is not None:
+            raise Invalid(
+                f"services wait for each other: {' -> '.join(circle)}",
+                hint="take one out of `depends_on`",
+            )
+
+
+def _circle(view: View, start: str, done: set[str]) -> list[str] | None:
+    """Return the services on a path from `start` back to itself; None if there is no such path.
+
+    No path leads back to a service in `done`. The depth-first search has its own stack, because a
+    chain of services may be longer than Python's recursion limit.
+    """
+    if start in done:
+        return None
+    way = [start]
+    left = [iter(_needs(view, start))]
+    while way:
+        following = next(left[-1], None)
+        if following is None:
+            done.add(way.pop())
+            left.pop()
+        elif following in way:
+            return [*way[way.index(following) :], following]
+        elif following not in done:
+            way.append(following)
+            left.append(iter(_needs(view, following)))
+    return None
+
+
+def _needs(view: View, name: str) -> list[str]:
+    service = view.service_named(name)
+    return [dependency.service for dependency in service.spec.depends_on] if service else []

@@ -8,8 +8,7 @@ from meshswarm.errors import Conflict, Invalid
 from meshswarm.formats import codec
 from meshswarm.formats.wording import listed
 from meshswarm.ids import Version
-from meshswarm.model.config import Config
-from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, pin_key
+from meshswarm.model.file import Config, FileKind, FileUse, KeptFile, Secret, pin_key
 from meshswarm.model.git import CLUSTER, GitStack, Overridden, SyncOutcome
 from meshswarm.model.given_names import with_kept_names
 from meshswarm.model.stack import StackSpec

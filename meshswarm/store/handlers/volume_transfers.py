@@ -27,7 +27,7 @@ from meshswarm.store.lookups.volume_transfers import (
 )
 from meshswarm.store.lookups.volumes import RESTORED, places_of
 from meshswarm.store.outcome import Effects
-from meshswarm.store.topics.volume_transfers import (
+from meshswarm.store.topics.volumes import (
     AdvanceTransfer,
     BeginTransfer,
     CancelTransfer,

@@ -30,8 +30,7 @@ from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
 from meshswarm.store.lookups.streams import newest_base
-from meshswarm.store.lookups.volume_backups import is_lost
-from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.lookups.volumes import RESTORED, name_for, places_of
 from meshswarm.store.view import Table, View
 

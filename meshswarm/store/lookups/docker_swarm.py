@@ -1,6 +1,6 @@
 """Read the swarm of Docker's API from a view."""
 
-from meshswarm.model.docker_swarm import SWARM, DockerSwarm
+from meshswarm.model.docker_objects import SWARM, DockerSwarm
 from meshswarm.model.member import MemberRole
 from meshswarm.model.node import Node, NodeRole
 from meshswarm.store.view import View

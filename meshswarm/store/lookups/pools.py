@@ -21,7 +21,7 @@ def holder_of(view: View, token_id: str) -> tuple[NodePool, PoolNode] | None:
 def why_kept(view: View, node_id: NodeId) -> str:
     """Return what the cluster would lose with this node, apart from capacity; empty if nothing.
 
-    Stored logs replay by these rules, so new ones belong in `features.pools.decide.kept_nodes`.
+    Stored logs replay by these rules, so new ones belong in `features.pools.decide.capacity`.
     """
     member, node = view.members.get(node_id), view.nodes.get(node_id)
     if (member and member.role is MemberRole.MANAGER and not member.is_removed) or (

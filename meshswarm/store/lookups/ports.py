@@ -1,12 +1,17 @@
-"""Find the services that need the same port of a node, and the ports that are not for everybody."""
+"""Look up the pool of addresses, and the ports that services need or leave unpublished."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from attrs import evolve
 
 from meshswarm.model.databases import program_of
-from meshswarm.model.network import Port, Protocol
-from meshswarm.model.service import ServiceSpec, TaskSpec
+from meshswarm.model.network import NetworkUse, Port, Protocol
+from meshswarm.model.node import Node, NodeState
+from meshswarm.model.service import Service, ServiceSpec, TaskSpec
+from meshswarm.store.view import View
+
+# --- ports ----------------------------------------------------------------------------------------
+# Find the services that need the same port of a node, and the ports that are not for everybody.
 
 _ANY_ADDRESS = {"", "0.0.0.0", "::"}
 
@@ -61,3 +66,25 @@ def is_private(port: Port, *, of_database: bool) -> bool:
 def private_ports(task: TaskSpec) -> list[Port]:
     """Return the task's published ports that are closed to the internet."""
     return [port for port in open_ports(task) if is_private(port, of_database=is_database(task))]
+
+
+# --- networks -------------------------------------------------------------------------------------
+# Find the cluster's pool of addresses for networks that span hosts.
+
+Users = Sequence[tuple[Service, NetworkUse]]
+"""The services that use one network."""
+
+
+def pool_of(view: View) -> str:
+    """Return the cluster's pool of addresses; empty if no node can join networks across hosts.
+
+    The pool stays while there are networks. Before that, the node with the smallest number decides.
+    """
+    for network in view.networks.values():
+        return network.pool
+    able = [node for node in view.nodes.values() if node.description.wire.is_usable]
+    return min(able, key=_seniority).description.wire.pool if able else ""
+
+
+def _seniority(node: Node) -> tuple[bool, bool, int, str]:
+    return node.state is NodeState.DOWN, not node.number, node.number, node.name

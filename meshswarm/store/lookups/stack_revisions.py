@@ -8,12 +8,10 @@ from attrs import evolve
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.formats.text_codes import FAILED_JOB
 from meshswarm.ids import Version
-from meshswarm.model.config import Config
-from meshswarm.model.dependency import Condition
-from meshswarm.model.file import FileKind, FileUse, KeptFile, Secret, pin_key
+from meshswarm.model.file import Config, FileKind, FileUse, KeptFile, Secret, pin_key
 from meshswarm.model.given_names import with_kept_names
 from meshswarm.model.job import RunPhase
-from meshswarm.model.service import Service, ServiceSpec, TaskSpec
+from meshswarm.model.service import Condition, Service, ServiceSpec, TaskSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import (
     RevisionFile,

@@ -7,12 +7,21 @@ from itertools import takewhile
 from meshswarm.errors import NotFound
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId
-from meshswarm.model.addresses import node_address
+from meshswarm.model.network import node_address
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import ServiceSpec, TaskSpec
-from meshswarm.model.standby import GroupPeer, Offer, Switch, TakeoverKind, VolumeGroup, order_of
+from meshswarm.model.standby import (
+    PROTECTION,
+    GroupPeer,
+    Offer,
+    Protection,
+    Switch,
+    TakeoverKind,
+    VolumeGroup,
+    order_of,
+)
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
@@ -259,3 +268,20 @@ def _peer(view: View, node_id: NodeId) -> GroupPeer | None:
         return None
     address = node_address(node.description.wire.pool, node.number)
     return GroupPeer(public_key=member.public_key, address=address)
+
+
+# --- protection -----------------------------------------------------------------------------------
+# Look up which stacks are protected as a whole.
+
+
+def protects_by_default(view: View) -> bool:
+    """Return whether a new stack gets `standby: auto` without asking for it."""
+    return any(row.standby for row in view.cluster_defaults.values())
+
+
+def protection_of(specs: Iterable[ServiceSpec]) -> Protection | None:
+    """Return why the stack of these services is protected as a whole; None if it is not."""
+    marks = {spec.labels.get(PROTECTION) for spec in specs}
+    return next(
+        (value for value in (Protection.AUTO, Protection.DEFAULT) if value.value in marks), None
+    )

@@ -20,8 +20,7 @@ from meshswarm.store.lookups.standby import (
     undone_by,
     why_cannot_start,
 )
-from meshswarm.store.lookups.volume_backups import is_lost
-from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 

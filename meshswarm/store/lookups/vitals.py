@@ -1,13 +1,19 @@
-"""Look up what the leader has observed of a service, and put it into words."""
+"""Look up what the leader has observed of services, and the last words of failed tasks."""
 
 from meshswarm.entry.services import has_option
+from meshswarm.ids import ServiceId
 from meshswarm.model.image import short
+from meshswarm.model.kept_logs import MAX_OF_CLUSTER, MAX_OF_SERVICE, LastWords, failure_order
 from meshswarm.model.registry import is_tag
 from meshswarm.model.service import Service
+from meshswarm.model.task import Task
 from meshswarm.model.vitals import UPDATE, Observation
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
+
+# --- vitals ---------------------------------------------------------------------------------------
+# Look up what the leader has observed of a service, and put it into words.
 
 
 def observation_of(view: View, service: Service) -> Observation:
@@ -92,3 +98,28 @@ def about_image(view: View, service: Service) -> str:
         then = f"`meshswarm service update {spec.name} --pull` releases it"
     shown = digest if spec.stack in view.git_stacks else short(digest)
     return f"{spec.task.image} of {spec.name} has a new image ({shown}); {then}"
+
+
+# --- last words -----------------------------------------------------------------------------------
+# Find the last words of failed tasks.
+
+
+def words_of(view: View, service_id: ServiceId) -> list[LastWords]:
+    """Return the last words of a service's tasks, oldest first."""
+    rows = (row for row in view.last_words.values() if row.task.service_id == service_id)
+    return sorted(rows, key=lambda row: failure_order(row.task))
+
+
+def forgotten_tasks(view: View, service_id: ServiceId) -> list[Task]:
+    """Return the service's tasks of which only the last words are left, oldest first."""
+    return [row.task for row in words_of(view, service_id) if row.task.id not in view.tasks]
+
+
+def next_to_go(view: View, service_id: ServiceId) -> Task | None:
+    """Return the task whose words must go before this service adds any; None if none must."""
+    own = words_of(view, service_id)
+    if len(own) >= MAX_OF_SERVICE:
+        return own[0].task
+    if len(view.last_words) >= MAX_OF_CLUSTER:
+        return min((row.task for row in view.last_words.values()), key=failure_order)
+    return None

@@ -1,9 +1,13 @@
-"""Define the commands about credentials for HTTP. They contain digests, never secrets."""
+"""Define the commands about credentials for HTTP, and about logins for registries."""
 
 from attrs import field, frozen
 
 from meshswarm.ids import NodeId
 from meshswarm.model.credential import CredentialKind
+from meshswarm.model.registry import RegistryLogin
+
+# --- credentials ----------------------------------------------------------------------------------
+# Define the commands about credentials for HTTP. They contain digests, never secrets.
 
 
 @frozen(kw_only=True)
@@ -34,3 +38,24 @@ class EndCredentials:
 
 
 CredentialCommand = PutCredential | StartSession | EndCredentials
+
+
+# --- registries -----------------------------------------------------------------------------------
+# Define the commands about the cluster's logins for registries.
+
+
+@frozen(kw_only=True)
+class PutRegistryLogin:
+    """Store or replace the login for a registry. No service changes."""
+
+    login: RegistryLogin
+
+
+@frozen(kw_only=True)
+class RemoveRegistryLogin:
+    """Delete the login for a registry."""
+
+    host: str
+
+
+RegistryCommand = PutRegistryLogin | RemoveRegistryLogin

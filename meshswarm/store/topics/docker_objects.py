@@ -1,11 +1,18 @@
 """Define the commands of Docker's API that differ from those of the command line."""
 
+from collections.abc import Mapping
+
 from attrs import frozen
 
-from meshswarm.ids import Version
-from meshswarm.model.docker_objects import DeclaredNetwork
+from meshswarm.ids import NodeId, Version
+from meshswarm.model.docker_objects import DeclaredNetwork, DockerSwarm
 from meshswarm.model.file import FileKind
+from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.service import ServiceSpec
+from meshswarm.store.topics.members import PutJoinToken
+
+# --- docker objects -------------------------------------------------------------------------------
+# Define the commands of Docker's API that differ from those of the command line.
 
 
 @frozen(kw_only=True)
@@ -46,3 +53,35 @@ class ReleaseFile:
 
 
 DockerCommand = PostService | DeclareNetwork | RemoveNetwork | ReleaseFile
+
+
+# --- docker swarm ---------------------------------------------------------------------------------
+# Define the commands behind `docker swarm` and `docker node update`.
+
+
+@frozen(kw_only=True)
+class PutDockerSwarm:
+    """Write the swarm's row, which must be at `swarm.version`. Tokens that it loses are revoked."""
+
+    swarm: DockerSwarm
+    new_tokens: tuple[PutJoinToken, ...] = ()
+
+
+@frozen(kw_only=True)
+class LeaveDockerSwarm:
+    """Remove all services, jobs, secrets, configs and networks. Refused with several nodes."""
+
+
+@frozen(kw_only=True)
+class PostNode:
+    """Replace all that users set of a node, which must be at `version`."""
+
+    node_id: NodeId
+    version: Version
+    name: str
+    labels: Mapping[str, str]
+    role: NodeRole
+    availability: Availability
+
+
+DockerSwarmCommand = PutDockerSwarm | LeaveDockerSwarm | PostNode

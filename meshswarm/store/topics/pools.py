@@ -1,9 +1,13 @@
-"""Define the commands about pools of nodes."""
+"""Define the commands by which pools of nodes and autoscaled services follow the load."""
 
 from attrs import field, frozen
 
-from meshswarm.ids import Version
+from meshswarm.ids import ServiceId, Version
+from meshswarm.model.autoscale import Step
 from meshswarm.model.node_pool import PoolEvent, PoolSpec, PoolState
+
+# --- pools ----------------------------------------------------------------------------------------
+# Define the commands about pools of nodes.
 
 
 @frozen(kw_only=True)
@@ -50,3 +54,19 @@ class PutPoolToken:
 
 
 PoolCommand = PutPool | RemovePool | StepPool | PutPoolToken
+
+
+# --- autoscale ------------------------------------------------------------------------------------
+# Define the command by which the leader changes the replicas of an autoscaled service.
+
+
+@frozen(kw_only=True)
+class StepReplicas:
+    """Set the replicas and record the step, both or neither.
+
+    Refused if the service has changed since the decision. So a step is never taken twice.
+    """
+
+    service_id: ServiceId
+    service_version: Version
+    step: Step

@@ -1,9 +1,13 @@
-"""Define the commands with which the leader records what it observes of services."""
+"""Define the commands with which the leader records what it observes of services and tasks."""
 
 from attrs import frozen
 
-from meshswarm.ids import ServiceId
+from meshswarm.ids import ServiceId, TaskId
+from meshswarm.model.kept_logs import KeptLine
 from meshswarm.model.vitals import Observation
+
+# --- vitals ---------------------------------------------------------------------------------------
+# Define the commands with which the leader records what it observes of services.
 
 
 @frozen(kw_only=True)
@@ -20,3 +24,15 @@ class JudgeRollout:
     service_id: ServiceId
     edition: int
     rejection: str = ""
+
+
+# --- last words -----------------------------------------------------------------------------------
+# Define the command that keeps the last lines of a failed task.
+
+
+@frozen(kw_only=True)
+class KeepLastWords:
+    """Store the lines. If the service or the cluster is at its limit, drop its oldest ones."""
+
+    task_id: TaskId
+    lines: tuple[KeptLine, ...]

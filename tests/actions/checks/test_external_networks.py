@@ -3,8 +3,7 @@
 from attrs import evolve
 
 from meshswarm.actions.checks.network_specs import fitted
-from meshswarm.model.addresses import DEFAULT_POOL
-from meshswarm.model.network import Network, NetworkUse
+from meshswarm.model.network import DEFAULT_POOL, Network, NetworkUse
 from meshswarm.store.lookups.ports import open_ports
 from meshswarm.store.view import View, build_view
 from tests.support.builders import service_spec

@@ -5,11 +5,11 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.checks.network_changes import refuse_stuck
+from meshswarm.actions.checks.network_specs import refuse_stuck
 from meshswarm.cli.main import main
 from meshswarm.errors import Conflict
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.network import NetworkUse
+from meshswarm.model.service import Dependency
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import PutStack

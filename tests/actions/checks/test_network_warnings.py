@@ -7,9 +7,9 @@ from meshswarm.actions.checks.after import warn_of_names
 from meshswarm.actions.checks.network_warnings import far_apart, port_warnings
 from meshswarm.cli.main import main
 from meshswarm.cli.terminal.messages import say_notice
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.network import NetworkUse, Port
 from meshswarm.model.placement import Affinity, Placement
+from meshswarm.model.service import Dependency
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import PutStack

@@ -8,7 +8,7 @@ from attrs import evolve
 
 from meshswarm.actions.builds import builders
 from meshswarm.actions.events import ignore
-from meshswarm.actions.git import builds
+from meshswarm.actions.git import deploying
 from meshswarm.actions.stacks.deploy import with_images
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.errors import Invalid, MeshswarmError, Unavailable
@@ -54,7 +54,7 @@ class Cluster(FakeClient):
 
     async def commit(self, changes=(), node=None):
         loaded = load(checkout(self.root, FILES | dict(changes)))
-        spec = (await builds.with_current_images(self, loaded, node, ignore)).spec
+        spec = (await deploying.with_current_images(self, loaded, node, ignore)).spec
         specs = (*spec.services, *(job.service for job in spec.jobs))
         return {service.name: service.task.image_digest for service in specs}
 
@@ -82,7 +82,7 @@ def cluster(tmp_path, monkeypatch):
 
     monkeypatch.setattr(builders.OnNode, "build", build)
     monkeypatch.setattr(builders, "push_from_node", push)
-    monkeypatch.setattr(builds, "find_holders", holders)
+    monkeypatch.setattr(deploying, "find_holders", holders)
     return made
 
 

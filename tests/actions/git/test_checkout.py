@@ -9,7 +9,7 @@ import tarfile
 import pytest
 
 from meshswarm.actions.builds.context import dockerfile_of, pack
-from meshswarm.actions.git.reading import fingerprint
+from meshswarm.actions.git.checkout import fingerprint
 from meshswarm.errors import Invalid
 from meshswarm.model.git import reason_of
 from tests.actions.git.checkouts import LARGE, Link, checkout, load, web

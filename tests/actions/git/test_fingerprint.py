@@ -7,9 +7,9 @@ import attrs
 import pytest
 import yaml
 
-from meshswarm.actions.git.reading import fingerprint
+from meshswarm.actions.git.checkout import fingerprint
 from meshswarm.errors import Unavailable
-from meshswarm.formats.age_keys import identity_of, recipient_of
+from meshswarm.formats.sops_files import identity_of, recipient_of
 from meshswarm.model.service import TaskSpec
 from tests.actions.git.checkouts import LARGE, checkout, load, web
 from tests.support.sops import encrypted, sops_on_path  # noqa: F401

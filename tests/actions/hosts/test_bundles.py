@@ -11,7 +11,7 @@ from attrs import evolve
 
 from meshswarm.actions.hosts.build import PYTHON
 from meshswarm.actions.hosts.bundles import Bundle, archive_of, pinned
-from meshswarm.actions.hosts.checks import MACHINES
+from meshswarm.actions.hosts.health import MACHINES
 from meshswarm.errors import MeshswarmError
 
 PLACEHOLDER = "/the/folder/of/the/build"

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.hosts import checks, steps
+from meshswarm.actions.hosts import health, steps
 from meshswarm.actions.hosts.bundles import pinned
 from meshswarm.actions.hosts.facts import HostNode, facts_in
 from meshswarm.actions.hosts.host import words_of
@@ -19,10 +19,10 @@ from meshswarm.actions.hosts.uninstall import (
     pools_left,
     removal,
 )
-from meshswarm.cli.backup.cluster_restore import ORIGIN
-from meshswarm.cluster.members import first_tokens
+from meshswarm.cli.backup.cluster_backup import ORIGIN
+from meshswarm.cluster.members.joining import FILE
 from meshswarm.errors import Invalid
-from meshswarm.node import leave_request, roster_file
+from meshswarm.node import leave_request, start
 from meshswarm.node.root_key import NUMBER_FILE
 from tests.support.builders import node, service, view
 from tests.support.planned_hosts import EMPTY, GOAL, OLD, installed, member_facts
@@ -61,7 +61,7 @@ def test_settings_that_describe_no_node_are_not_taken_for_an_empty_host(settings
 def test_each_system_gets_its_packages_and_our_python(installer, system, package):
     facts = evolve(BARE, installer=installer, system=system, programs=BARE.programs - {"ip"})
     packages, python, release, _ = steps.install(facts, GOAL)
-    assert [] == list(checks.against_install(facts, GOAL))
+    assert [] == list(health.against_install(facts, GOAL))
     assert packages.changes_facts
     assert installer in packages.script
     assert packages.script.endswith(f" {package}")
@@ -81,7 +81,7 @@ def test_each_system_gets_its_packages_and_our_python(installer, system, package
 def test_a_server_gets_our_restic_unless_its_own_will_do(facts, is_sent):
     feeds = [step.feed for step in steps.prepare(facts, GOAL)]
     assert [pinned()["restic", "x86_64"]] * is_sent + [steps.Feed.WHEELS] == feeds
-    assert "" == checks.restic_trouble(facts) or facts.is_witness
+    assert "" == health.restic_trouble(facts) or facts.is_witness
 
 
 def test_a_machine_without_a_pinned_restic_gets_that_of_its_system():
@@ -107,14 +107,14 @@ def test_a_machine_without_a_pinned_restic_gets_that_of_its_system():
     ],
 )
 def test_a_host_is_refused_for_what_would_fail_later(facts, reason):
-    (found,) = checks.against_entry(facts, DOCKER, "other", ())
+    (found,) = health.against_entry(facts, DOCKER, "other", ())
     assert reason in found
 
 
 def test_docker_is_installed_only_on_request_and_plain_processes_need_none():
     facts = evolve(EMPTY, has_docker=False, docker_runs=False)
-    assert "--docker" in next(checks.against_entry(facts, GOAL, None, ()))
-    assert [] == list(checks.against_entry(facts, GOAL, None, ["process"]))
+    assert "--docker" in next(health.against_entry(facts, GOAL, None, ()))
+    assert [] == list(health.against_entry(facts, GOAL, None, ["process"]))
     assert "docker" not in " ".join(words_of(steps.install(facts, GOAL))).lower()
     wanted = ["install the package docker.io", "start Docker"]
     assert wanted == words_of(steps.install(facts, DOCKER))[:2]
@@ -122,13 +122,13 @@ def test_docker_is_installed_only_on_request_and_plain_processes_need_none():
 
 def test_a_docker_that_is_stopped_is_an_obstacle_unless_it_may_be_started():
     facts = evolve(EMPTY, docker_runs=False)
-    assert "Docker does not run" in next(checks.against_entry(facts, GOAL, None, ()))
-    assert [] == list(checks.against_entry(facts, DOCKER, None, ()))
+    assert "Docker does not run" in next(health.against_entry(facts, GOAL, None, ()))
+    assert [] == list(health.against_entry(facts, DOCKER, None, ()))
 
 
 @pytest.mark.parametrize("version", ["", "0.5.9", "0.6.0.dev0", "0.6.0", "0.6.0+patched"])
 def test_a_build_may_replace_a_version_that_is_not_later(version):
-    assert not checks.is_newer(version, GOAL)
+    assert not health.is_newer(version, GOAL)
 
 
 def test_a_plan_leaves_out_what_is_done():
@@ -250,7 +250,7 @@ def test_uninstall_refuses_the_state_of_a_node_whose_settings_it_does_not_find()
 def test_uninstall_deletes_only_what_the_node_has_made(tmp_path, kept):
     data = tmp_path / "data"
     own = ["owner", "owner.new", "lock", "addresses", "node.log", "node.key", ORIGIN, NUMBER_FILE]
-    own += [roster_file.FILE, first_tokens.FILE, leave_request.REQUEST, leave_request.ANSWER]
+    own += [start.FILE, FILE, leave_request.REQUEST, leave_request.ANSWER]
     for name in (*own, "agent/process/x", "raft/log", "raft.outdated-1/log", *kept):
         (data / name).parent.mkdir(parents=True, exist_ok=True)
         (data / name).touch()

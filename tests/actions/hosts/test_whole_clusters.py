@@ -7,11 +7,11 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.events import ignore
-from meshswarm.actions.hosts import checks, health, joining, steps, upgrade
+from meshswarm.actions.hosts import health, joining, steps, upgrade
 from meshswarm.actions.hosts.host import HostsJob, repeated
 from meshswarm.actions.hosts.layout import RELEASES
-from meshswarm.actions.hosts.lost_rights import lost_rights
 from meshswarm.actions.hosts.shell import Ssh
+from meshswarm.actions.hosts.upgrade import lost_rights
 from meshswarm.answers import Answer, ManagerStatus, PeerProgress
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.model.member import Member, MemberRole
@@ -245,10 +245,10 @@ def test_a_cluster_before_0_6_is_refused_before_anything_stops():
 
 def test_an_install_does_not_replace_a_running_node_before_0_6():
     facts = evolve(member_facts("a"), running=f"{RELEASES}/0.5.13-4bed88708f-py3.11")
-    (reason,) = checks.against_install(facts, GOAL)
+    (reason,) = health.against_install(facts, GOAL)
     assert reason.startswith("its node runs meshswarm 0.5.13")
     assert reason.endswith(UPGRADE_FIRST)
-    assert [] == list(checks.against_install(evolve(facts, running="", is_active=False), GOAL))
+    assert [] == list(health.against_install(evolve(facts, running="", is_active=False), GOAL))
 
 
 def add(cluster, host):

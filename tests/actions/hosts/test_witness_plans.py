@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.hosts import checks, joining, steps
+from meshswarm.actions.hosts import health, joining, steps
 from meshswarm.errors import Conflict, Invalid
 from tests.actions.hosts.test_whole_clusters import JOB, Cluster, FakeHost, add
 from tests.support.planned_hosts import EMPTY, GOAL, member_facts
@@ -78,4 +78,4 @@ def test_a_witness_does_not_become_a_server_in_place():
 def test_an_upgrade_leaves_the_witness_without_packages_and_warnings():
     present = member_facts("c")
     facts = evolve(present, node=evolve(present.node, is_witness=True), programs=BARE.programs)
-    assert ([], []) == (steps.missing_packages(facts), [*checks.cautions(facts)])
+    assert ([], []) == (steps.missing_packages(facts), [*health.cautions(facts)])

@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.registries.logins import store_login
+from meshswarm.actions.registries.deploying import store_login
 from meshswarm.agent.runtimes.docker.engine.cli_settings import Login, credentials_for, logins_for
-from meshswarm.agent.runtimes.docker.images import pull
+from meshswarm.agent.runtimes.docker.images import image_engine
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.cli.main import main
 from meshswarm.cluster.keys.registry_logins import RegistryLogins
@@ -37,8 +37,8 @@ from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import TaskState
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import PutSecret, PutService
-from meshswarm.store.handlers import registries
-from meshswarm.store.topics.registries import RemoveRegistryLogin
+from meshswarm.store.handlers import credentials
+from meshswarm.store.topics.credentials import RemoveRegistryLogin
 from tests.actions.registries.engines import with_engine
 from tests.support.fake_cluster import FakeClient, cluster_of, then, with_task
 
@@ -76,7 +76,7 @@ def run(monkeypatch, capsys):
 
 
 def test_a_login_is_stored_renewed_listed_and_removed(run, monkeypatch):
-    monkeypatch.setattr(registries, "MAX_LOGINS", 1)
+    monkeypatch.setattr(credentials, "MAX_LOGINS", 1)
     for typed, effect in ((b"one\r\n", "created"), (b"one", "unchanged"), (b"sesame", "updated")):
         assert effect in run(f"login {HOST} {UNCHECKED}", typed)[1]
     assert "its limit" in run(f"login other.test {UNCHECKED}")[1]
@@ -244,9 +244,9 @@ def test_a_credential_helper_is_asked(tmp_path, monkeypatch, name, expected):
 def test_a_refused_pull_reports_the_answer_to_the_clusters_login(tmp_path, monkeypatch):
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     refusals = ["unauthorized: incorrect password", "no basic auth credentials"]
-    monkeypatch.setattr(pull, "_attempt", Mock(side_effect=refusals))
+    monkeypatch.setattr(image_engine, "_attempt", Mock(side_effect=refusals))
     with pytest.raises(RuntimeFailure, match="incorrect password"):
-        pull.pull(Mock(), f"{HOST}/app", None, bool, of_cluster=Login.of(HOST, ADA))
+        image_engine.pull(Mock(), f"{HOST}/app", None, bool, of_cluster=Login.of(HOST, ADA))
 
 
 def test_a_password_that_a_registry_repeats_is_hidden():

@@ -10,7 +10,7 @@ from attrs import evolve
 
 from meshswarm.actions.registries import resolving
 from meshswarm.agent.runtimes.docker.engine.errors import pull_failure, registry_refusal
-from meshswarm.agent.runtimes.docker.images.registry_calls import copy_of
+from meshswarm.agent.runtimes.docker.images.registries import copy_of
 from meshswarm.cli.main import main
 from meshswarm.errors import Unavailable
 from meshswarm.formats import codec

@@ -5,7 +5,7 @@ import tarfile
 
 import pytest
 
-from meshswarm.actions.builds import buildx
+from meshswarm.actions.builds import builders
 from meshswarm.actions.builds.context import ADDED_DOCKERFILE, exposed_paths, pack
 from meshswarm.actions.stacks.folder_sending import _due
 from meshswarm.actions.stacks.project import find_project, load
@@ -100,7 +100,7 @@ def test_the_context_of_a_build_lacks_productions_files(shop):
 def test_buildx_is_refused_until_it_ignores_productions_files(shop):
     build = build_of(shop, ", secrets: [db_password]")
     with pytest.raises(Invalid) as raised:
-        buildx.check(build, is_on_node=False)
+        builders.check(build, is_on_node=False)
     assert raised.value.hint.startswith("list .env, db_password.txt in ")
     (shop / ".dockerignore").write_text(".env\n*.txt\n")
     assert exposed_paths(build) == []

@@ -4,7 +4,7 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
-from meshswarm.actions.stacks.deployed_files import remember
+from meshswarm.actions.stacks.folder import remember
 
 
 def test_deploys_at_the_same_time_are_all_remembered(tmp_path):

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.stacks import folder_archive, folder_sending
+from meshswarm.actions.stacks import folder_sending
 from meshswarm.actions.stacks.contents import trial_commands
 from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.dry_run import dry_run
@@ -26,10 +26,9 @@ from meshswarm.compose.convert.project_files import name_of
 from meshswarm.errors import Conflict, Denied
 from meshswarm.features.images.agent.service import ImageService
 from meshswarm.features.images.leader import duties_of, location_of
-from meshswarm.model import image_messages as messages
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.file import FileForm
-from meshswarm.model.image import Manifest
+from meshswarm.model.image import PUT, Manifest
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.volume import UNSENT, MountKind
 from meshswarm.store.command_access import check_command
@@ -70,10 +69,10 @@ class Cluster(FakeClient):
         service = self.services[node_id]
 
         async def call(method, body, payloads=(), *, timeout_s):
-            if method == messages.PUT:
+            if method == PUT:
                 self.on_upload()
                 self.uploaded += sum(map(len, payloads))
-            answer = service._put if method == messages.PUT else service._fetch
+            answer = service._put if method == PUT else service._fetch
             return await answer(SimpleNamespace(body=body, payloads=payloads))
 
         @asynccontextmanager
@@ -237,14 +236,14 @@ async def test_a_folder_that_cannot_be_read_is_refused_only_while_it_is_needed(
     async with running(tmp_path) as cluster:
         cluster.write("data/1")
         with monkeypatch.context() as denied:
-            denied.setattr(folder_archive, "_open", refuse)
+            denied.setattr(folder_sending, "_open", refuse)
             refusal = (await cluster.plan()).refused
         assert "./data cannot be read whole" in refusal.message
         assert "sudo" in refusal.hint
         await cluster.deploy()
         await cluster.start()
-        monkeypatch.setattr(folder_archive, "_open", refuse)
-        monkeypatch.setattr("meshswarm.actions.stacks.project_files._below", refuse)
+        monkeypatch.setattr(folder_sending, "_open", refuse)
+        monkeypatch.setattr("meshswarm.actions.stacks.project._below", refuse)
         assert "unchanged" == (await cluster.deploy())["shop_db"]
 
 

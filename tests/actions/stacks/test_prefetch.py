@@ -27,9 +27,9 @@ from meshswarm.model.task import DesiredState, Reason, TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store.commands import RetryService
-from meshswarm.store.lookups.registries import pulls_from
+from meshswarm.store.lookups.images import pulls_from
 from meshswarm.store.topics.images import NameImage, PutImage
-from meshswarm.store.topics.volume_transfers import BeginTransfer, CancelTransfer
+from meshswarm.store.topics.volumes import BeginTransfer, CancelTransfer
 from tests.actions.registries.engines import with_engine
 from tests.compose.loading import loaded
 from tests.support.fake_cluster import FakeClient, cluster_of, running, with_task

@@ -4,8 +4,7 @@ import os
 
 import pytest
 
-from meshswarm.actions.stacks.project import find_project, read
-from meshswarm.actions.stacks.project_files import in_words, look
+from meshswarm.actions.stacks.project import find_project, in_words, look, read
 from meshswarm.cli.main import main
 from meshswarm.compose.convert.project_files import EntryKind, FolderEntry, Taken
 from meshswarm.compose.load import load_project

@@ -10,15 +10,12 @@ from pathlib import Path
 import pytest
 
 from meshswarm.actions.stacks import sops
-from meshswarm.actions.stacks.project import find_project, read
-from meshswarm.actions.stacks.project_files import look
+from meshswarm.actions.stacks.project import find_project, look, read
 from meshswarm.cli.main import main
-from meshswarm.compose.load import Loaded
-from meshswarm.compose.pasted import load_pasted
+from meshswarm.compose.load import Loaded, load_pasted
 from meshswarm.compose.stack_name import name_of
 from meshswarm.errors import Invalid, Unavailable
-from meshswarm.formats.age_keys import identity_of, recipient_of
-from meshswarm.formats.sops_files import only_for
+from meshswarm.formats.sops_files import identity_of, only_for, recipient_of
 from tests.support.sops import encrypted, sops_on_path  # noqa: F401
 
 pytestmark = pytest.mark.usefixtures("sops_on_path")

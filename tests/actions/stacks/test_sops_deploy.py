@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshswarm.formats.age_keys import identity_of, recipient_of
+from meshswarm.formats.sops_files import identity_of, recipient_of
 from meshswarm.store.view_encoding import encode_view
 from tests.support.live_files import contents_of
 from tests.support.managers import OPS_PEER, managers, until

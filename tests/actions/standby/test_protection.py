@@ -13,7 +13,7 @@ from meshswarm.errors import Conflict, Invalid
 from meshswarm.model.pipe import PipeKind, PipeRequest
 from meshswarm.model.standby import PoolFacts
 from meshswarm.store.commands import PutService, PutStack, RemoveStack
-from meshswarm.store.topics.cluster_defaults import SetDefaults
+from meshswarm.store.topics.cluster import SetDefaults
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_joins import World
 from tests.support.standby_world import A, B, C

@@ -3,8 +3,7 @@
 from attrs import evolve
 
 from meshswarm.actions.waiting.slots import SlotProgress, WaitGoal, progress
-from meshswarm.model.dependency import Dependency
-from meshswarm.model.service import Service
+from meshswarm.model.service import Dependency, Service
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.store.view import View
 from tests.support.builders import node, service, task, view

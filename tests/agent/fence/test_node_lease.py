@@ -6,7 +6,7 @@ import pytest
 
 from meshswarm.agent.fence.node_lease import NodeLease
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.agent.saved.last_contact import ContactFile
+from meshswarm.agent.saved.state_file import ContactFile
 from meshswarm.errors import Unavailable
 from meshswarm.model.task import TaskState
 from tests.agent.assignments import assignment, full

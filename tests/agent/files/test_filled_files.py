@@ -4,7 +4,7 @@ import pytest
 
 from meshswarm.agent.files.file_store import filled_contents
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.formats import file_templates
+from meshswarm.formats import placeholders
 from meshswarm.model.file import FileKind, FileUse
 from tests.agent.assignments import assignment, spec
 
@@ -37,8 +37,8 @@ def test_only_the_template_is_filled_in(template, expected):
     [b"{{", b"{{}}", b"{{ if 1 }}", b"{{ .Task.Colour }}", b"{{ env }}", b'{{ len "a" }}'],
 )
 def test_other_actions_are_refused_with_their_line(action):
-    with pytest.raises(file_templates.BadTemplate, match="line 2 "):
-        file_templates.check(b"{{.Task.ID}}\n" + action)
+    with pytest.raises(placeholders.BadTemplate, match="line 2 "):
+        placeholders.check_template(b"{{.Task.ID}}\n" + action)
 
 
 @pytest.mark.parametrize(

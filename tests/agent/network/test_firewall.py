@@ -7,8 +7,7 @@ import pytest
 
 from meshswarm.agent.network import kernel as firewall
 from meshswarm.agent.network import programs
-from meshswarm.agent.network.kernel import Kernel
-from meshswarm.agent.network.links import Links
+from meshswarm.agent.network.kernel import Kernel, Links
 from meshswarm.model.network import Protocol
 from meshswarm.network import rules
 from meshswarm.network.ingress import Ingress

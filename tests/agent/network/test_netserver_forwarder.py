@@ -10,9 +10,9 @@ from socket import SOCK_DGRAM
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.network.netserver import sockets, tcp, udp
-from meshswarm.agent.network.netserver.dialer import Dialer
-from meshswarm.agent.network.netserver.targets import AVOID_S, Targets
+from meshswarm.agent.network.netserver import forwarding as udp
+from meshswarm.agent.network.netserver import sockets
+from meshswarm.agent.network.netserver.forwarding import AVOID_S, Dialer, Targets
 from meshswarm.model.network import Protocol
 from meshswarm.network.served import Dialing, Forward, Served
 from tests.agent.network.netserving import (
@@ -37,7 +37,7 @@ UDP = Protocol.UDP
 @pytest.fixture
 def port(monkeypatch: pytest.MonkeyPatch) -> int:
     for name in ("ATTEMPT_S", "CONNECT_S", "LAST_WORDS_S"):
-        monkeypatch.setattr(tcp, name, PATIENCE_S)
+        monkeypatch.setattr(udp, name, PATIENCE_S)
     return free_port()
 
 
@@ -94,7 +94,7 @@ async def test_near_targets_take_turns_and_far_ones_stand_in(port: int) -> None:
 async def test_a_target_that_hangs_is_passed_over(
     port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tcp, "ATTEMPT_S", 0.05)
+    monkeypatch.setattr(udp, "ATTEMPT_S", 0.05)
     with bound() as full, listening() as far:
         full.listen(0)
         with await dial(full.getsockname()[1]):
@@ -152,7 +152,7 @@ async def test_a_slow_reader_holds_the_writer_back_and_misses_nothing(port: int)
 async def test_a_crowded_port_leaves_space_for_others(
     port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tcp, "MAX_CONNECTIONS", 4)
+    monkeypatch.setattr(udp, "MAX_CONNECTIONS", 4)
     other = free_port()
     with listening() as target, contextlib.ExitStack() as held:
         forwards = forwarding(port, target).forwards + forwarding(other, target).forwards

@@ -9,9 +9,8 @@ import socket
 import pytest
 
 from meshswarm.agent.network import programs
-from meshswarm.agent.network.links import Links
-from meshswarm.model.addresses import DEFAULT_POOL, node_address
-from meshswarm.model.network import Protocol
+from meshswarm.agent.network.kernel import Links
+from meshswarm.model.network import DEFAULT_POOL, Protocol, node_address
 from meshswarm.network import rules
 from meshswarm.network.ingress import Ingress
 from tests.support.outlooks import node, outlook

@@ -10,9 +10,8 @@ import pytest
 from attrs import evolve
 
 from meshswarm.agent import statuses
-from meshswarm.agent.probes.listeners import listeners_of
 from meshswarm.agent.probes.runner import ProbeRunner
-from meshswarm.agent.probes.verdicts import listening
+from meshswarm.agent.probes.verdicts import listeners_of, listening
 from meshswarm.agent.task_record import Held, HeldState, Probed, TaskRecord
 from meshswarm.model.probe import Probe, Probes, TcpCheck
 from meshswarm.model.service import RuntimeKind

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from meshswarm.agent.probes import checks as probe_checks
+from meshswarm.agent.probes import runner
 from meshswarm.agent.runtimes.process.runtime import root_of
 from meshswarm.ids import TaskId
 from meshswarm.model.probe import CommandCheck, HttpCheck, Probe, Probes, TcpCheck
@@ -58,17 +58,14 @@ def _check(port: int, path: str, **more: object) -> HttpCheck:
 
 async def test_a_get_is_well_by_its_status_and_nothing_else() -> None:
     with serving() as port:
-        well = await probe_checks.get(_check(port, "/ok?x=1"), "127.0.0.1", port, 5.0)
-        assert probe_checks.CheckResult(True, "/ok?x=1 answers 200 OK") == well
-        ill = await probe_checks.get(_check(port, "/ill"), "127.0.0.1", port, 5.0)
-        assert probe_checks.CheckResult(False, "/ill answers 503 Service Unavailable") == ill
+        well = await runner.get(_check(port, "/ok?x=1"), "127.0.0.1", port, 5.0)
+        assert runner.CheckResult(True, "/ok?x=1 answers 200 OK") == well
+        ill = await runner.get(_check(port, "/ill"), "127.0.0.1", port, 5.0)
+        assert runner.CheckResult(False, "/ill answers 503 Service Unavailable") == ill
         wanted = _check(port, "/ill", status_low=503, status_high=503)
-        assert (await probe_checks.get(wanted, "127.0.0.1", port, 5.0)).is_well
-        hangs = await probe_checks.get(_check(port, "/hang"), "127.0.0.1", port, 0.05)
-        assert (
-            probe_checks.CheckResult(False, f"no answer from 127.0.0.1:{port} within 0.05 s")
-            == hangs
-        )
+        assert (await runner.get(wanted, "127.0.0.1", port, 5.0)).is_well
+        hangs = await runner.get(_check(port, "/hang"), "127.0.0.1", port, 0.05)
+        assert runner.CheckResult(False, f"no answer from 127.0.0.1:{port} within 0.05 s") == hangs
 
 
 async def test_what_speaks_no_http_is_not_well() -> None:
@@ -80,11 +77,11 @@ async def test_what_speaks_no_http_is_not_well() -> None:
     server = await asyncio.start_server(babble, "127.0.0.1", 0)
     async with server:
         port = server.sockets[0].getsockname()[1]
-        found = await probe_checks.get(_check(port, "/"), "127.0.0.1", port, 5.0)
+        found = await runner.get(_check(port, "/"), "127.0.0.1", port, 5.0)
         assert not found.is_well
         assert "does not answer in HTTP" in found.output
-        assert (await probe_checks.connect("127.0.0.1", port, 5.0)).is_well
-    found = await probe_checks.connect("127.0.0.1", port, 5.0)
+        assert (await runner.connect("127.0.0.1", port, 5.0)).is_well
+    found = await runner.connect("127.0.0.1", port, 5.0)
     assert (False, True) == (found.is_well, "refused" in found.output.lower())
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from meshswarm.agent.runtimes.docker.engine.cli_settings import Login
 from meshswarm.agent.runtimes.docker.engine.errors import registry_refusal
-from meshswarm.agent.runtimes.docker.images import pull
-from meshswarm.agent.runtimes.docker.images.registry_calls import RegistryCalls
+from meshswarm.agent.runtimes.docker.images import image_engine
+from meshswarm.agent.runtimes.docker.images.registries import RegistryCalls
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 
 GHCR = "toomanyrequests: retry-after: {}, allowed: 44000/minute"
@@ -19,7 +19,7 @@ HUB = "toomanyrequests: You have reached your pull rate limit."
 @pytest.fixture
 def pauses(monkeypatch, tmp_path):
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
-    monkeypatch.setattr(pull, "time", Mock(sleep=(taken := []).append))
+    monkeypatch.setattr(image_engine, "time", Mock(sleep=(taken := []).append))
     return taken
 
 
@@ -53,7 +53,7 @@ def test_a_lookup_waits_only_for_a_short_pause(pauses, tmp_path, said, expected,
 
 def test_a_pull_is_repeated_three_times_at_most(pauses):
     said = GHCR.format("1.16676ms")
-    pull.pull(engine_that_says(*[said] * 3), "registry.test/app:1", None, bool)
+    image_engine.pull(engine_that_says(*[said] * 3), "registry.test/app:1", None, bool)
     assert [0.1, 0.5, 1.0] == pauses
     with pytest.raises(RuntimeFailure, match="limit of requests"):
-        pull.pull(engine_that_says(*[said] * 4), "registry.test/app:1", None, bool)
+        image_engine.pull(engine_that_says(*[said] * 4), "registry.test/app:1", None, bool)

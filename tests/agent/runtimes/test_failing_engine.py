@@ -17,7 +17,7 @@ from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.runtimes.docker import runtime, watch
 from meshswarm.agent.runtimes.docker.containers import hooks
 from meshswarm.agent.runtimes.docker.engine import connection as engine_connection
-from meshswarm.agent.runtimes.docker.images import pull as docker_pull
+from meshswarm.agent.runtimes.docker.images import image_engine
 from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.agent.task_record import HeldState
@@ -356,7 +356,7 @@ async def test_slow_pulls_hold_up_nobody_and_are_told(engine: FakeEngine, tmp_pa
 async def test_a_pull_that_stalls_is_given_up(
     engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(docker_pull, "STALL_S", 0.5)
+    monkeypatch.setattr(image_engine, "STALL_S", 0.5)
     silence = [0.05] * 2_000
     engine.pull = lambda image: chain([{"status": "Downloading"}], silence)
     async with Node(engine, tmp_path).running(wanted(image="far/away:1")) as node:

@@ -5,8 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.agent.runtimes.process.log_times import MARK, MAX_BYTES, Times, mark
-from meshswarm.agent.runtimes.process.output import LogReader
+from meshswarm.agent.runtimes.process.output import MARK, MAX_BYTES, LogReader, Times, mark
 
 
 class Log:

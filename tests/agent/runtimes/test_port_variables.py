@@ -7,8 +7,8 @@ import pytest
 
 from meshswarm.agent.probes import verdicts as probes
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.agent.runtimes.process import free_ports, launch_spec
-from meshswarm.agent.runtimes.process.free_ports import FreePorts
+from meshswarm.agent.runtimes.process import host_calls, launch_spec
+from meshswarm.agent.runtimes.process.host_calls import FreePorts
 from meshswarm.agent.runtimes.process.runtime import kill_all
 from meshswarm.model.network import Port, Protocol
 from tests.agent.assignments import assignment, spec
@@ -36,7 +36,7 @@ async def test_task_probes_and_commands_know_the_port_also_after_a_restart(tmp_p
         async with ground.running() as runtime:
             await runtime.prepare(assignment(runs=runs))
             _, port = probes.address_of(await runtime.start(T1), target)
-        assert port in free_ports.PORTS
+        assert port in host_calls.PORTS
         eventually(lambda: f"{port}\n" == ground.dir().log("stdout").read_text())
         async with ground.running() as runtime:
             await runtime.refresh()
@@ -49,7 +49,7 @@ async def test_task_probes_and_commands_know_the_port_also_after_a_restart(tmp_p
 
 def test_a_port_is_given_once_on_a_host(monkeypatch: pytest.MonkeyPatch) -> None:
     free, taken = free_port(), free_port()
-    monkeypatch.setattr(free_ports, "PORTS", [free, taken])
+    monkeypatch.setattr(host_calls, "PORTS", [free, taken])
     runs = spec("true", port_variables={"PORT": 80, "HTTP_PORT": 80})
     with (
         listening(port=taken),

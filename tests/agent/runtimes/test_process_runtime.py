@@ -15,10 +15,9 @@ import pytest
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.interface import MAX_LINE, Runtime, RuntimeFailure
 from meshswarm.agent.runtimes.process import cgroup, fork_client, launch_spec
-from meshswarm.agent.runtimes.process.exit_records import exit_of
 from meshswarm.agent.runtimes.process.fork_client import DESCRIPTORS
 from meshswarm.agent.runtimes.process.runtime import ProcessRuntime, kill_all, root_of
-from meshswarm.agent.runtimes.process.task_dir import TaskDir, life_of
+from meshswarm.agent.runtimes.process.task_dir import TaskDir, exit_of, life_of
 from meshswarm.agent.task_record import HeldState
 from meshswarm.ids import ClusterId, TaskId
 from meshswarm.model.file import FileKind

@@ -11,10 +11,9 @@ from meshswarm.api.dashboard.models.data import about_data
 from meshswarm.api.dashboard.models.overview import Filter, flag, overview
 from meshswarm.api.dashboard.models.service_page import service_page
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
-from meshswarm.api.dashboard.models.usage import Usage
-from meshswarm.api.dashboard.models.week import week_of
+from meshswarm.api.dashboard.models.usage import Usage, week_of
 from meshswarm.api.dashboard.rendering import render
-from meshswarm.children.buttons import actions_for
+from meshswarm.children.dashboard import actions_for
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.autoscale import Scaling, Step, StepReason
 from meshswarm.model.backup import EXCLUDE, RestorePhase

@@ -2,8 +2,8 @@
 
 import json
 
-from meshswarm.api.dashboard import chart
-from meshswarm.children.forecasts import outcome
+from meshswarm.api.dashboard import what_if
+from meshswarm.children.dashboard import outcome
 from meshswarm.forecast.forecast import Managers, Question, forecast
 from meshswarm.forecast.serving_chart import slot_rows
 from meshswarm.formats.wording import span
@@ -22,7 +22,7 @@ def foreseen(*nodes, **asked):
 
 
 def drawn(reported):
-    rows = chart.chart_of(reported).rows
+    rows = what_if.chart_of(reported).rows
     return {row.slot: (row.moves, *(kind for kind, _, _ in row.bars)) for row in rows}
 
 
@@ -34,26 +34,26 @@ def test_a_bar_is_solid_for_as_long_as_the_service_is_out():
     } == drawn(reported)
     outage_ms = found.services[0].longest_outage_ms
     assert [[0, "nobody"], [outage_ms, "serves"]] == reported["rows"][0]["spans"]
-    assert f"one is away for {span(outage_ms)}." == chart.harm(reported)
+    assert f"one is away for {span(outage_ms)}." == what_if.harm_of(reported)
 
 
 def test_tasks_without_a_place_stay_down_with_their_reason():
     _, reported = foreseen(N1, node("n2", availability=Availability.PAUSE), killed=(N1.id,))
     assert {"one.1": ("nowhere", "nobody"), "two.1": ("nowhere", "others")} == drawn(reported)
-    assert "one stays down, and two stays short." == chart.harm(reported)
-    assert ("down", "1 stays down") == chart.verdict(reported)
-    assert "paused" in dict(chart.chart_of(reported).notes)["one.1"]
+    assert "one stays down, and two stays short." == what_if.harm_of(reported)
+    assert ("down", "1 stays down") == what_if.verdict(reported)
+    assert "paused" in dict(what_if.chart_of(reported).notes)["one.1"]
 
 
 def test_a_lost_majority_is_the_verdict():
     voters = Managers(voters=frozenset({N1.id, N2.id}))
-    assert ("down", "no majority") == chart.verdict(foreseen(killed=(N2.id,), managers=voters)[1])
+    assert ("down", "no majority") == what_if.verdict(foreseen(killed=(N2.id,), managers=voters)[1])
 
 
 def test_a_drained_task_serves_until_it_is_stopped():
     _, reported = foreseen(commands=(UpdateNode(node_id=N2.id, availability=Availability.DRAIN),))
     assert {"two.2": ("to n1", "serves", "others", "serves")} == drawn(reported)
-    assert ("ok", "no outage") == chart.verdict(reported)
+    assert ("ok", "no outage") == what_if.verdict(reported)
 
 
 def test_new_and_removed_slots_are_no_outage():
@@ -63,4 +63,4 @@ def test_new_and_removed_slots_are_no_outage():
         slot: (moves.replace("n1", "n2"), *kinds)
         for slot, (moves, *kinds) in drawn(reported).items()
     }
-    assert "" == chart.harm(reported)
+    assert "" == what_if.harm_of(reported)

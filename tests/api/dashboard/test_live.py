@@ -14,7 +14,7 @@ from meshswarm.api.dashboard import drawing, live, logs
 from meshswarm.api.dashboard.drawing import Kind, Subject, drawing_of
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.model.access import Access
-from meshswarm.model.last_words import KeptLine, LastWords
+from meshswarm.model.kept_logs import KeptLine, LastWords
 from meshswarm.model.task import TaskState, TaskStatus
 from tests.support.builders import NOW_MS
 from tests.support.clusters_shown import DAY_S, LED, calm, troubled, with_jobs

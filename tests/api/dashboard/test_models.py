@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.answers import NodeStats, TaskStats
-from meshswarm.api.dashboard.models import host_map as maps
+from meshswarm.api.dashboard.models import host_page as maps
 from meshswarm.api.dashboard.models import usage as usages
 from meshswarm.api.dashboard.models.host_page import host_page
 from meshswarm.api.dashboard.models.job_page import job_page

@@ -4,7 +4,7 @@ import socket
 from contextlib import AsyncExitStack
 
 from meshswarm.client import connected
-from meshswarm.contexts import known_managers
+from meshswarm.contexts import connection
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.roster import KnownManager
@@ -34,22 +34,22 @@ async def test_the_context_is_asked_again_if_no_remembered_manager_answers(monke
         KnownManager(name=name, public_key=keys.generate().public, address="127.0.0.1:1")
         for name in ("old", "new")
     )
-    context, answers = known_managers.manager_peers([new]), [old, new]
+    context, answers = connection.manager_peers([new]), [old, new]
 
     async def ask(_clients, managers):
-        return known_managers.Known((answers.pop(0),)) if managers == context else None
+        return connection.Known((answers.pop(0),)) if managers == context else None
 
-    monkeypatch.setattr(known_managers, "_ask", ask)
+    monkeypatch.setattr(connection, "_ask", ask)
     for expected in ("old", "new"):
         found = await present_managers("restored", None, "me", context)
         assert [peer.name for peer in found] == [expected]
-        known_managers.doubt_managers()
+        connection.doubt_managers()
 
 
 async def present_managers(cluster_id, pair, name, context):
     """Return the managers of which `connected_to_present` would make its client."""
     async with AsyncExitStack() as stack:
-        clients = known_managers._Clients(
+        clients = connection._Clients(
             lambda peers: connected(pair, name=name, managers=peers), stack
         )
-        return await known_managers._present(cluster_id, clients, context, str)
+        return await connection._present(cluster_id, clients, context, str)

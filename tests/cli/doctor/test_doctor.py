@@ -12,8 +12,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.doctor.engine_checks import check_engine
-from meshswarm.actions.doctor.gather_engine import engine_facts
+from meshswarm.actions.doctor.host_checks import check_engine
 from meshswarm.actions.doctor.host_facts import (
     EngineFacts,
     EngineProblem,
@@ -21,6 +20,7 @@ from meshswarm.actions.doctor.host_facts import (
     NoAnswer,
     PeerFacts,
     PortUser,
+    engine_facts,
 )
 from meshswarm.answers import NodeStats
 from meshswarm.cli.doctor import gather_host as gathering
@@ -34,8 +34,7 @@ from meshswarm.mesh.name_resolution import LookupResult
 from meshswarm.model.node import NodeRole
 from meshswarm.model.roster import KnownManager, Roster
 from meshswarm.node.datadir import DataDir
-from meshswarm.node.roster_file import RosterFile
-from meshswarm.node.start import StoredRoster
+from meshswarm.node.start import RosterFile, StoredRoster
 from meshswarm.settings import load_settings
 from tests.support.fake_cluster import FakeClient, cluster_of, managers
 from tests.support.fake_engine import FakeEngine
@@ -51,9 +50,7 @@ def _own_host(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """No engine, settings or context of the machine that runs the tests is looked at."""
     engine = f"unix://{tmp_path}/engine.sock"
     monkeypatch.setenv("DOCKER_HOST", engine)
-    monkeypatch.setattr(
-        "meshswarm.actions.doctor.gather_engine.USUAL", engine
-    )  # without a variable
+    monkeypatch.setattr("meshswarm.actions.doctor.host_facts.USUAL", engine)  # without a variable
     monkeypatch.setenv("MESHSWARM_NODE_DATA_DIR", str(tmp_path / "data"))
     monkeypatch.delenv("MESHSWARM_CONTEXT", raising=False)
     monkeypatch.setattr("meshswarm.contexts.files.SYSTEM_CONTEXT", tmp_path / "client.toml")
@@ -318,7 +315,7 @@ def test_the_program_ends_although_a_question_hangs(tmp_path: Path) -> None:
         engine.hang_all()
         program = (
             "import os; from meshswarm.actions.doctor.host_facts import Question;"
-            "from meshswarm.actions.doctor.gather_engine import engine_facts;"
+            "from meshswarm.actions.doctor.host_facts import engine_facts;"
             "print(Question(lambda: engine_facts('', os.environ), 0.2).answer())"
         )
         done = subprocess.run(

@@ -12,12 +12,12 @@ from meshswarm.actions.git.source_spec import SourceChange
 from meshswarm.actions.git.sources import keys_of
 from meshswarm.client import connected
 from meshswarm.errors import Denied, WaitTimedOut
-from meshswarm.features.git.leader.keys import AGE, webhook_secret
-from meshswarm.formats.age_keys import recipient_of
+from meshswarm.features.git.leader.children import AGE, webhook_secret
+from meshswarm.formats.sops_files import recipient_of
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.git_messages import MAX_CA_BYTES, HookPort, LoginChange
+from meshswarm.model.git import MAX_CA_BYTES, HookPort, LoginChange
 from meshswarm.store.topics.git import PauseSource, PutSource, SyncSource
 from tests.support.following import following, idle_stack, source_spec
 from tests.support.git_server import git_server

@@ -11,9 +11,8 @@ from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.errors import Denied, KeyRefused
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole
-from meshswarm.model.joining import JoinAnswer
 from meshswarm.model.node import NodeRole
-from meshswarm.model.roster import KnownManager, Roster
+from meshswarm.model.roster import JoinAnswer, KnownManager, Roster
 from meshswarm.node import joining
 from meshswarm.node.part_settings import cluster_settings_of
 from meshswarm.settings import load_settings

@@ -1,7 +1,7 @@
 """Warnings of `deploy` and `why` about tasks that run, but not quite as requested."""
 
 from meshswarm.model.task import Reason, TaskState
-from meshswarm.reports.explain.warnings import warnings_of
+from meshswarm.reports.explain.replicas import warnings_of
 from meshswarm.store.commands import PutService
 from tests.support.fake_cluster import cluster_of, service, then, with_task
 

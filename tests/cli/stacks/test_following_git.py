@@ -17,7 +17,7 @@ from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState, TaskStatus
 from meshswarm.reports.event_history import changes, past
 from meshswarm.store.commands import PutService, RemoveStack
-from meshswarm.store.handlers.git.events import KEPT_EVENTS, MAX_DETAIL
+from meshswarm.store.handlers.git.tracking import KEPT_EVENTS, MAX_DETAIL
 from meshswarm.store.topics.git import MendDrift, PauseSource, RemoveSource, ReportAttempt
 from meshswarm.store.topics.stack_revisions import RollBackStack
 from meshswarm.store.view import View

@@ -14,7 +14,7 @@ import pytest
 
 from meshswarm.actions import node_answer
 from meshswarm.actions.task_selector import label, running_task
-from meshswarm.agent.runtimes.fake_pipe import FakePipe
+from meshswarm.agent.runtimes.fake import FakePipe
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.cli.main import main
 from meshswarm.cli.tasks.copy import Place, landing, parse

@@ -12,8 +12,7 @@ from rich.console import Console
 
 from meshswarm.answers import NodeStats, TaskStats
 from meshswarm.cli.main import main
-from meshswarm.cli.tasks.top import drawn
-from meshswarm.cli.tasks.top_rows import usage
+from meshswarm.cli.tasks.top import drawn, usage
 from meshswarm.cli.terminal.local_terminal import key_pressed
 from meshswarm.errors import Unavailable
 from meshswarm.ids import NodeId

@@ -5,9 +5,9 @@ from datetime import datetime
 
 import pytest
 
-from meshswarm.cli.backup.choosing import until_of
-from meshswarm.cli.events.lines import EventLines
-from meshswarm.cli.terminal.timestamps import instant_of
+from meshswarm.cli.backup.data_restore import until_of
+from meshswarm.cli.events import EventLines
+from meshswarm.cli.terminal.arguments import instant_of
 from meshswarm.formats.wording import utc_time
 from meshswarm.reports.event_history import Event
 from meshswarm.reports.wording import instant

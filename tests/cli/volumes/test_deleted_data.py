@@ -7,7 +7,7 @@ import pytest
 
 from meshswarm.actions.stacks import removal
 from meshswarm.actions.volumes.survey import Survey
-from meshswarm.cli.disks.prune_plan import unused
+from meshswarm.cli.disks.pruning import unused
 from meshswarm.model.disk_use import Item, ItemKind
 from meshswarm.store.lookups.disks import Needs
 from tests.cli.volumes.standby_cluster import DB

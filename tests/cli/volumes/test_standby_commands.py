@@ -5,10 +5,10 @@ import io
 
 import pytest
 
-from meshswarm.actions.standby import copies
-from meshswarm.children.buttons import take_over
+from meshswarm.actions.standby import takeovers
+from meshswarm.children.dashboard import take_over
 from meshswarm.control.nodes.kept_tasks import why_node_stays
-from meshswarm.features.pools.decide import kept_nodes
+from meshswarm.features.pools.decide import capacity
 from meshswarm.mesh.requests import Chunk
 from meshswarm.model.standby import CopyState, PoolFacts, TakeoverKind
 from meshswarm.model.standby_messages import RetainedData
@@ -27,7 +27,7 @@ def lose_primary_beyond_max_loss(cluster):
 def test_the_list_has_the_lag_of_each_copy_and_does_not_wait_for_a_node(guarded, monkeypatch):
     assert 0 == guarded.run("volume ls")
     assert "standby on n2 in sync, lag 1.5 s" in guarded.out
-    monkeypatch.setattr(copies, "ANSWER_S", 0)
+    monkeypatch.setattr(takeovers, "ANSWER_S", 0)
     monkeypatch.setattr("meshswarm.actions.volumes.survey.ANSWER_S", 0)
     guarded.hanging = {"n2"}
     ((copy,),) = [row["standbys"] for row in guarded.rows("volume ls --size-timeout 0")]
@@ -187,7 +187,7 @@ def test_a_drain_ends_if_no_standby_can_take_over(guarded):
 
 def test_a_node_with_a_volume_group_or_its_last_copy_is_not_removed(guarded):
     assert 0 == guarded.run("stack rm t")
-    assert "standby copy" in kept_nodes.why_node_stays(guarded.view, "idn2")
+    assert "standby copy" in capacity.why_node_stays(guarded.view, "idn2")
     lose_primary_beyond_max_loss(guarded)
     assert CONFLICT == guarded.run("node rm n1")
     assert "meshswarm volume takeover t_data" in guarded.err

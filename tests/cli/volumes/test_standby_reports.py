@@ -2,13 +2,11 @@
 
 import asyncio
 
-from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.api.dashboard.models.service_page import service_page
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.api.dashboard.models.usage import Usage
-from meshswarm.api.metrics.facts import Facts
-from meshswarm.api.metrics.metric import exposition
-from meshswarm.api.metrics.table import OF_MANAGER
+from meshswarm.api.metrics.table import OF_MANAGER, Facts, exposition
 from meshswarm.model.standby import PoolFacts
 from meshswarm.store.topics.standby import ReportStartCheck
 from tests.api.test_metrics import parsed

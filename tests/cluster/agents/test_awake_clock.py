@@ -3,8 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshswarm.cluster.agents.awake_clock import LATE_S, TICK_S, AwakeClock
-from meshswarm.cluster.agents.last_heard import LastHeard
+from meshswarm.cluster.agents.last_heard import LATE_S, TICK_S, AwakeClock, LastHeard
 from meshswarm.ids import NodeId
 
 

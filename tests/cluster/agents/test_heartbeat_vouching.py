@@ -1,6 +1,6 @@
 """A manager vouches only for the heartbeats that the leader has confirmed."""
 
-from meshswarm.cluster.agents.heartbeat_vouching import MAX_BEATS, MAX_REPORTS, HeartbeatVouching
+from meshswarm.cluster.agents.last_heard import MAX_BEATS, MAX_REPORTS, HeartbeatVouching
 from meshswarm.ids import NodeId
 
 ME, LEADER, OTHER, W = NodeId("n1"), NodeId("n2"), NodeId("n3"), NodeId("w")

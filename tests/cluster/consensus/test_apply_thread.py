@@ -9,7 +9,7 @@ from attrs import evolve
 
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.consensus import early_apply
-from meshswarm.cluster.consensus.apply_thread import ApplyThread
+from meshswarm.cluster.consensus.early_apply import ApplyThread
 from meshswarm.errors import Corrupt
 from meshswarm.ids import Index, Term
 from meshswarm.raft.types import Entry, EntryKind

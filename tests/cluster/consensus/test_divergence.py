@@ -17,8 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshswarm.cluster.change_feed import ChangeFeed
-from meshswarm.cluster.consensus.divergence import Divergence
-from meshswarm.cluster.consensus.divergence_note import read_note
+from meshswarm.cluster.consensus.divergence import Divergence, read_note
 from meshswarm.cluster.consensus.state_hash import (
     SAMPLED_EVERY,
     Agreement,

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.cluster.consensus.election_notes import ElectionNotes
-from meshswarm.cluster.journal.disk import JournalDisk
+from meshswarm.cluster.consensus.leader_fitness import ElectionNotes
+from meshswarm.cluster.journal.files import JournalDisk
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.ids import NodeId
 from tests.support.managers import managers, until
@@ -21,7 +21,7 @@ def test_the_line_has_the_silences_pauses_and_writes_of_the_last_seconds(
 ) -> None:
     caplog.set_level(logging.INFO)
     now_s = 100.0
-    monkeypatch.setattr("meshswarm.cluster.journal.disk.time.monotonic", lambda: now_s)
+    monkeypatch.setattr("meshswarm.cluster.journal.files.time.monotonic", lambda: now_s)
     disk = JournalDisk(tmp_path, 0)
     notes = ElectionNotes(disk, ClusterSettings(), lambda: now_s)
     notes.led_by(A)

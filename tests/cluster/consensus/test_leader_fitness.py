@@ -10,7 +10,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cluster.consensus.leader_fitness import LeaderFitness
-from meshswarm.cluster.journal.disk import JournalDisk
+from meshswarm.cluster.journal.files import JournalDisk
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.errors import Corrupt, NoRoom, Unavailable
 from meshswarm.ids import NodeId
@@ -296,7 +296,7 @@ def test_a_disk_is_warned_of_before_it_costs_the_leadership(
 ) -> None:
     leading = _Leading(tmp_path)
     clock = {"now": 100.0}
-    monkeypatch.setattr("meshswarm.cluster.journal.disk.time.monotonic", lambda: clock["now"])
+    monkeypatch.setattr("meshswarm.cluster.journal.files.time.monotonic", lambda: clock["now"])
     with leading.disk.working:
         for now in (100.4, 100.6, 101.0):
             clock["now"] = now

@@ -17,7 +17,7 @@ from pathlib import Path
 from attrs import evolve, frozen
 
 from meshswarm.cluster.journal import segments
-from meshswarm.cluster.journal.disk import Pace
+from meshswarm.cluster.journal.files import Pace
 from meshswarm.cluster.journal.journal import Journal, JournalWrite, Recovered
 from meshswarm.cluster.journal.recovery import KEYS
 from meshswarm.cluster.snapshots.files import (
@@ -28,8 +28,7 @@ from meshswarm.cluster.snapshots.files import (
     write_snapshot,
 )
 from meshswarm.errors import MeshswarmError
-from meshswarm.formats.encryption.data_keys import NO_KEYS
-from meshswarm.formats.encryption.key_file import KeyFile, wrapping_key
+from meshswarm.formats.encryption.key_file import NO_KEYS, KeyFile, wrapping_key
 from meshswarm.ids import ClusterId, Index, NodeId, Term
 from meshswarm.raft.types import ConfState, Entry, EntryKind, HardState, Snapshot, SnapshotMeta
 from tests.support.patience import PATIENCE_S

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.cluster.journal.disk import QUICK_MS, STALL_MS, WARY_COMMITS, Pace
+from meshswarm.cluster.journal.files import QUICK_MS, STALL_MS, WARY_COMMITS, Pace
 from meshswarm.cluster.journal.journal import AT_ONCE_BYTES, Journal, JournalWrite, Recovered
 from meshswarm.cluster.journal.mark import Mark, MarkFile, read_mark
 from meshswarm.cluster.journal.records import Head

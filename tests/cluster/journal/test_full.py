@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.cluster.journal.disk import is_full
+from meshswarm.cluster.journal.files import is_full
 from meshswarm.cluster.journal.journal import Journal, JournalWrite
 from meshswarm.cluster.journal.mark import SyncFailed
 from meshswarm.cluster.snapshots.files import list_snapshots

@@ -134,7 +134,7 @@ async def test_without_space_the_old_files_stay_in_use(
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as patch:
-        patch.setattr("meshswarm.cluster.journal.segment_copy.sync_file", no_space)
+        patch.setattr("meshswarm.cluster.journal.segments.sync_file", no_space)
         with pytest.raises(Unavailable, match="the data key cannot be renewed"):
             await journal.encrypt_anew()
     assert [] == [name for name in os.listdir(tmp_path) if "copy" in name]

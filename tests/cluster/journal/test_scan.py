@@ -32,7 +32,7 @@ from meshswarm.cluster.journal.records import (
 from meshswarm.cluster.journal.scan import Contents, Places, examine, segment_name, segment_numbers
 from meshswarm.cluster.journal.segments import Log
 from meshswarm.errors import Conflict, Corrupt
-from meshswarm.formats.encryption.data_keys import DataKey, KeyRing
+from meshswarm.formats.encryption.key_file import DataKey, KeyRing
 from meshswarm.ids import ClusterId, Index, NodeId, Term
 from meshswarm.raft.types import Entry, EntryKind, HardState
 from tests.cluster.journal.journal_world import CLUSTER, CONF, NODE, entries, hard_state

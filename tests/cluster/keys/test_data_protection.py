@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from meshswarm.api.backend import LOCAL_ADMIN
+from meshswarm.api.exchange import LOCAL_ADMIN
 from meshswarm.cluster.journal.journal import Journal
 from meshswarm.cluster.journal.renewal import used_keys
 from meshswarm.cluster.keys import data_protection
@@ -30,7 +30,7 @@ from meshswarm.mesh.keys import raw
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.store.commands import RegisterNode
-from meshswarm.store.topics.locks import UnlockCluster
+from meshswarm.store.topics.cluster import UnlockCluster
 from meshswarm.store.view import View, build_view
 from tests.cluster.journal.journal_world import (
     CLUSTER,

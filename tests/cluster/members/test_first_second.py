@@ -10,8 +10,9 @@ from attrs import evolve
 from meshswarm.actions.clients import new_link
 from meshswarm.actions.nodes.members import add_member, create_token
 from meshswarm.client import connected
-from meshswarm.cluster.members import first_tokens, member_changes
+from meshswarm.cluster.members import member_changes
 from meshswarm.cluster.members.join_token import TokenContent
+from meshswarm.cluster.members.joining import save
 from meshswarm.cluster.members.membership import Membership
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.mesh import keys
@@ -21,8 +22,8 @@ from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.node import joining
 from meshswarm.node.joining import ask_to_join
-from meshswarm.store.lookups.protection import protects_by_default
-from meshswarm.store.topics.cluster_defaults import SetDefaults
+from meshswarm.store.lookups.standby import protects_by_default
+from meshswarm.store.topics.cluster import SetDefaults
 from meshswarm.store.topics.members import NewMember, PutClientKey
 from meshswarm.store.view import Table
 from tests.support.managers import FAST, OPS, OPS_PEER, managers, until
@@ -162,7 +163,7 @@ async def test_a_printed_token_waits_for_the_first_leader(tmp_path, monkeypatch)
         for manager in cluster.members:
             await manager.stop()
         token, pair = TokenContent.new([first.peer]), keys.generate()
-        first_tokens.save(tmp_path, [token.command(NodeRole.WORKER)])
+        save(tmp_path, [token.command(NodeRole.WORKER)])
         first.start()
         await until(lambda: first.manager_node is not None)
         with pytest.raises(Unavailable), mock.patch.object(joining, "CALL_S", 0.5):

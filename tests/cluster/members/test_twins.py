@@ -10,15 +10,15 @@ from unittest.mock import AsyncMock
 import pytest
 from attrs import evolve
 
-from meshswarm.cluster.agents import twins
+from meshswarm.cluster.agents import sessions
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats import codec
 from meshswarm.mesh import keys
-from meshswarm.mesh.drop_counts import DropCause
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk
+from meshswarm.mesh.shared_state import DropCause
 from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.store.assignments import SessionHello
 from meshswarm.store.commands import RegisterNode
@@ -33,8 +33,8 @@ WORKER = Peer(name="w1", role=PeerRole.WORKER, public_key=PAIR.public)
 
 @pytest.fixture(autouse=True)
 def _patience(monkeypatch):
-    monkeypatch.setattr(twins, "LIVES_S", PATIENCE_S)
-    monkeypatch.setattr(twins, "UNREPORTED_S", PATIENCE_S)
+    monkeypatch.setattr(sessions, "LIVES_S", PATIENCE_S)
+    monkeypatch.setattr(sessions, "UNREPORTED_S", PATIENCE_S)
 
 
 @asynccontextmanager
@@ -169,7 +169,7 @@ async def test_a_copy_is_refused_while_the_original_is_between_sessions(tmp_path
 
 
 async def test_a_manager_that_has_just_started_waits_for_the_original(tmp_path, monkeypatch):
-    monkeypatch.setattr(twins, "REDIAL_S", PATIENCE_S)
+    monkeypatch.setattr(sessions, "REDIAL_S", PATIENCE_S)
     settings = evolve(PATIENT, liveness=LivenessPolicy(suspect_ms=600_000, down_ms=900_000))
     async with managers(tmp_path, 1, settings, clients=(WORKER,)) as cluster:
         manager, ended, refused = await cluster.leads(), [], []

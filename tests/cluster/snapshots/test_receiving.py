@@ -22,7 +22,7 @@ from meshswarm.cluster.snapshots.files import Stored, write_snapshot
 from meshswarm.cluster.snapshots.receiving import Incoming, Place, Receiving
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats.encryption import sealed_file
-from meshswarm.formats.encryption.data_keys import NO_KEYS, DataKey, KeyRing
+from meshswarm.formats.encryption.key_file import NO_KEYS, DataKey, KeyRing
 from meshswarm.ids import ClusterId, Index, NodeId, Term
 from meshswarm.raft.config import RaftConfig
 from meshswarm.raft.core import RaftCore

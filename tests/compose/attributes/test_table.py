@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshswarm.compose.attributes.attribute import Attribute, Support
+from meshswarm.compose.attributes.notation import Attribute, Support
 from meshswarm.compose.attributes.table import TABLE
 from meshswarm.errors import MeshswarmError
 from tests.compose.loading import in_service, loaded

@@ -3,8 +3,7 @@
 import pytest
 
 from meshswarm.errors import Invalid
-from meshswarm.model.dependency import Condition, Dependency
-from meshswarm.model.service import RestartCondition
+from meshswarm.model.service import Condition, Dependency, RestartCondition
 from tests.compose.loading import loaded
 
 HEALTHY = "healthcheck: {test: [CMD, check]}"

@@ -3,8 +3,7 @@
 import pytest
 
 from meshswarm.errors import Invalid
-from meshswarm.model.dependency import Condition, Dependency
-from meshswarm.model.service import ServiceSpec
+from meshswarm.model.service import Condition, Dependency, ServiceSpec
 from tests.compose.loading import loaded
 
 VPN = "vpn: {image: gluetun, container_name: gluetun, ports: ['8080:8080']}"

@@ -3,8 +3,7 @@
 import pytest
 
 from meshswarm.errors import Invalid
-from meshswarm.model.dependency import Dependency
-from meshswarm.model.service import ServiceSpec
+from meshswarm.model.service import Dependency, ServiceSpec
 from meshswarm.model.volume import MountKind
 from tests.compose.loading import loaded, service
 

@@ -5,7 +5,7 @@ import pytest
 from meshswarm.compose.load import load_project
 from meshswarm.compose.project import Asked, find
 from meshswarm.errors import Invalid, NotFound
-from meshswarm.model.dependency import Condition
+from meshswarm.model.service import Condition
 
 
 def project(contents, /, *, here="/p", environment=None, **asked):

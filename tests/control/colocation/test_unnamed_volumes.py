@@ -5,7 +5,7 @@ from attrs import evolve
 from meshswarm.model.task import Reason, TaskState, TaskStatus
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store.commands import ReportTasks, RestartService, TaskReport
-from meshswarm.store.topics.volume_transfers import BeginTransfer, ClaimTransfer, ReportTransfer
+from meshswarm.store.topics.volumes import BeginTransfer, ClaimTransfer, ReportTransfer
 from tests.support.one_host import Hosts
 
 TOP = "networks: {default: {enable_ipv6: true}}\nvolumes: {data: {}}"

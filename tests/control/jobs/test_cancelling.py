@@ -4,7 +4,6 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, NotFound
 from meshswarm.ids import JobId, ServiceId
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.job import (
     Concurrency,
     JobSpec,
@@ -12,9 +11,9 @@ from meshswarm.model.job import (
     RunPhase,
     RunReason,
 )
-from meshswarm.model.service import Mode
+from meshswarm.model.service import Dependency, Mode
 from meshswarm.model.task import DesiredState, TaskState
-from meshswarm.reports.why_job import why_job
+from meshswarm.reports.why import why_job
 from meshswarm.store.commands import (
     PutService,
     RestartService,

@@ -4,7 +4,6 @@ import pytest
 from attrs import evolve
 
 from meshswarm.control.jobs import fires as controls
-from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.job import (
     Concurrency,
     FireVerdict,
@@ -13,6 +12,7 @@ from meshswarm.model.job import (
     Schedule,
     Trigger,
 )
+from meshswarm.model.service import Condition, Dependency
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import (

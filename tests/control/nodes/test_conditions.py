@@ -12,7 +12,7 @@ from meshswarm.model.node_condition import ConditionKind, Symptoms
 from meshswarm.model.placement import Placement
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import TaskState
-from meshswarm.network.link_health import LinkHealth
+from meshswarm.network.outlook import LinkHealth
 from meshswarm.reports.why import why
 from tests.support.builders import service_spec
 from tests.support.standby_world import A, B, C, StandbyWorld, pooled, symptoms_report

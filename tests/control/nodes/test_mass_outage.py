@@ -1,7 +1,7 @@
 """If most nodes fall silent at once, they are given up only if they stay silent."""
 
 from meshswarm.control.nodes.liveness import LivenessPolicy
-from meshswarm.control.nodes.mass_outage import tell_mass_outage
+from meshswarm.control.nodes.states import tell_mass_outage
 from meshswarm.model.node import NodeState
 from meshswarm.store.commands import CreateTask, LoseTask, SetNodeState
 from meshswarm.store.view import View

@@ -3,13 +3,19 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.control.services.replica_counts import replicas_of
-from meshswarm.model.dependency import Dependency
+from meshswarm.control.services.slots import replicas_of
 from meshswarm.model.network import Port
 from meshswarm.model.node import Availability
 from meshswarm.model.placement import Placement
 from meshswarm.model.rollout import RolloutPhase, UpdatePolicy
-from meshswarm.model.service import Mode, RestartCondition, RestartPolicy, RuntimeKind, ServiceSpec
+from meshswarm.model.service import (
+    Dependency,
+    Mode,
+    RestartCondition,
+    RestartPolicy,
+    RuntimeKind,
+    ServiceSpec,
+)
 from meshswarm.model.task import DesiredState, Reason, TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.network.endpoints import chosen, endpoint_of

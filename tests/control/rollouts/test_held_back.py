@@ -3,10 +3,9 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.node import Availability
 from meshswarm.model.resources import Resources
-from meshswarm.model.service import RuntimeKind
+from meshswarm.model.service import Condition, Dependency, RuntimeKind
 from meshswarm.model.task import Health, TaskState
 from meshswarm.store.commands import UpdateNode
 from tests.control.standby.test_findings import said

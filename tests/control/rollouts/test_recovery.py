@@ -4,9 +4,8 @@ import pytest
 from attrs import evolve
 
 from meshswarm.control.rollouts.recovery import RECOVERY_MS
-from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.rollout import FailureAction, RolloutPhase, RolloutReason, UpdatePolicy
-from meshswarm.model.service import RestartCondition, RestartPolicy
+from meshswarm.model.service import Condition, Dependency, RestartCondition, RestartPolicy
 from meshswarm.model.task import Health, TaskState
 from meshswarm.store.commands import (
     PauseRollout,

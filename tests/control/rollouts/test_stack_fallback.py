@@ -1,7 +1,12 @@
 """The cluster's rollback of a stack cuts off no migration."""
 
-from meshswarm.model.dependency import Condition, Dependency
-from meshswarm.model.service import RestartCondition, RestartPolicy, ServiceSpec
+from meshswarm.model.service import (
+    Condition,
+    Dependency,
+    RestartCondition,
+    RestartPolicy,
+    ServiceSpec,
+)
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.model.task import Reason, TaskState

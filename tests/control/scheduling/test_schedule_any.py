@@ -9,8 +9,7 @@ from hypothesis import strategies as st
 
 from meshswarm.control.decide import decide
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
-from meshswarm.control.pass_cache import Kept
-from meshswarm.control.pass_state import PassState
+from meshswarm.control.pass_state import Kept, PassState
 from meshswarm.control.scheduling.filters import refusals
 from meshswarm.control.scheduling.loads import Load, load_of
 from meshswarm.control.scheduling.schedule import place

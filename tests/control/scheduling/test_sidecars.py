@@ -7,12 +7,11 @@ from attrs import evolve
 
 from meshswarm.control.scheduling.rebalance import plan
 from meshswarm.ids import TaskId
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.placement import Placement, Strategy
 from meshswarm.model.resources import DeviceGrant, DeviceOffer, DeviceRequest, Resources
 from meshswarm.model.rollout import UpdatePolicy
-from meshswarm.model.service import Comparison, Constraint, Mode, Service
+from meshswarm.model.service import Comparison, Constraint, Dependency, Mode, Service
 from meshswarm.model.task import DesiredState, Task, TaskState
 from meshswarm.model.volume import HeldVolumes, Mount, MountKind
 from meshswarm.reports.why import why

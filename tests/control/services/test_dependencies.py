@@ -5,13 +5,14 @@ from attrs import evolve
 
 from meshswarm.control.services.dependencies import Unmet, unmet
 from meshswarm.ids import ServiceId, TaskId
-from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.job import Run, RunPhase
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase
 from meshswarm.model.service import (
     Comparison,
+    Condition,
     Constraint,
+    Dependency,
     Mode,
     RestartCondition,
     RestartPolicy,

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from meshswarm.control.jobs import runs as job_runs
 from meshswarm.control.scheduling.score import RECENT_MS, recent_failures
-from meshswarm.control.services.finished_slots import FinishedSlots
+from meshswarm.control.services.scale_down import FinishedSlots
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.model.node import Availability
 from meshswarm.model.rollout import FailureAction, UpdatePolicy

@@ -10,13 +10,12 @@ from meshswarm.actions.standby.takeovers import _check_move, plan_takeover
 from meshswarm.cli.cluster.summary import summary
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Conflict
-from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.network import Port
 from meshswarm.model.node import Availability
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.resources import Resources
-from meshswarm.model.service import Comparison, Constraint, RuntimeKind
+from meshswarm.model.service import Comparison, Condition, Constraint, Dependency, RuntimeKind
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
 from meshswarm.reports.explain.standby import copies_in_lines

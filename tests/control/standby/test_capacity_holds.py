@@ -6,11 +6,17 @@ from random import Random
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.stacks.rollback_capacity import lack_for_stack
+from meshswarm.actions.stacks.rollback import lack_for_stack
 from meshswarm.control.standby.takeovers import PAUSE_MS, STALL_MS
-from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.node import Availability
-from meshswarm.model.service import Comparison, Constraint, RestartCondition, RestartPolicy
+from meshswarm.model.service import (
+    Comparison,
+    Condition,
+    Constraint,
+    Dependency,
+    RestartCondition,
+    RestartPolicy,
+)
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.model.task import Health, TaskState

@@ -6,18 +6,17 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.standby.takeovers import _no_failback
-from meshswarm.api.dashboard.models.outage import way_buttons
+from meshswarm.api.dashboard.models.problems import way_buttons
 from meshswarm.cli.cluster import summary as status
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.model.disk_use import LIVE_DATA, OLD_DATA
 from meshswarm.model.node_condition import ConditionKind
-from meshswarm.reports.explain.outages import outage_of
-from meshswarm.reports.explain.standby_losses import losses_in_words, switched
-from meshswarm.reports.explain.ways_out import ways_out
+from meshswarm.reports.explain.standby import losses_in_words, switched
+from meshswarm.reports.explain.ways_out import outage_of, ways_out
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.problem import MAX_SENTENCE
 from meshswarm.reports.problems.standby import findings
-from meshswarm.store.group_assignments import group_assignments_of
+from meshswarm.store.assignments import group_assignments_of
 from meshswarm.store.topics.standby import ReportLastWrite, ReportServer
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_streams import STREAMS, naming

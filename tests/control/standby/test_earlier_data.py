@@ -8,8 +8,7 @@ from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.standby import CopyState
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
-from meshswarm.reports.explain.outages import outage_of
-from meshswarm.reports.explain.ways_out import ways_out
+from meshswarm.reports.explain.ways_out import outage_of, ways_out
 from meshswarm.store.topics.standby import (
     AcceptLoss,
     KeepSnapshot,

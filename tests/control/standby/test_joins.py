@@ -7,9 +7,9 @@ from attrs import evolve
 
 from meshswarm.control.colocation.finding import units_of
 from meshswarm.control.standby import wanted
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.resources import Resources
+from meshswarm.model.service import Dependency
 from meshswarm.model.standby import Change, CopyState, StandbyPolicy, TakeoverKind
 from meshswarm.model.task import TaskState
 from meshswarm.reports.problems.standby import findings

@@ -6,9 +6,9 @@ from attrs import evolve
 from meshswarm.actions.hosts.reboot import _due_copies
 from meshswarm.control.nodes.kept_tasks import awaited_tasks, is_kept
 from meshswarm.features.alerts.decide.firing import firing
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.placement import Affinity, Placement
+from meshswarm.model.service import Dependency
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.reports.problems.codes import ADVICE, WARNING, Code
 from meshswarm.reports.problems.listing import problems_in

@@ -3,12 +3,12 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.stacks.rollback_capacity import lack_for_stack
+from meshswarm.actions.stacks.rollback import lack_for_stack
 from meshswarm.control.scheduling.priorities import priority_of
-from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.node import Availability
 from meshswarm.model.placement import Affinity, Placement
+from meshswarm.model.service import Condition, Dependency
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.task import TaskState

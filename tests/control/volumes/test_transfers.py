@@ -16,13 +16,13 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy, Service
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume_transfer import SEND, TransferKind, TransferPhase, VolumeTransfer
-from meshswarm.node.node_methods import METHODS
+from meshswarm.node.leader_features import METHODS
 from meshswarm.reports.why import why
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import Command, ScaleService, SetNodeState
 from meshswarm.store.handlers.volume_transfers import MAX_ATTEMPTS, add
 from meshswarm.store.lookups.volume_transfers import may_keep_running
-from meshswarm.store.topics.volume_transfers import (
+from meshswarm.store.topics.volumes import (
     BeginTransfer,
     CancelTransfer,
     ClaimTransfer,

@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.cli.alerts.rows import status
+from meshswarm.cli.alerts import status_rows
 from meshswarm.features.alerts.decide.firing import TABLES, firing
 from meshswarm.features.alerts.leader.documents import notification_json
 from meshswarm.features.entry.decide.orders import DAY_MS
@@ -72,5 +72,5 @@ def test_the_notification_names_the_command_that_helps():
 
 
 def test_an_alert_that_is_not_stored_claims_no_beginning():
-    (row,) = status(state(14), NOW_MS).rows
+    (row,) = status_rows(state(14), NOW_MS).rows
     assert row["since"] is None

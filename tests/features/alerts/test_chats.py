@@ -6,10 +6,17 @@ import re
 import pytest
 from attrs import evolve
 
-from meshswarm.cluster.outbound.webhook import post
+from meshswarm.cluster.outbound.http_client import post
 from meshswarm.features.alerts.leader.documents import check_json, notification_json, refusal_json
-from meshswarm.model.alert import Alert, AlertChange, AlertKind, Notification
-from meshswarm.model.alert_target import Payload, webhook_of, with_payload
+from meshswarm.model.alert import (
+    Alert,
+    AlertChange,
+    AlertKind,
+    Notification,
+    Payload,
+    webhook_of,
+    with_payload,
+)
 from tests.support.alerts import webhook
 
 

@@ -5,8 +5,8 @@ import json
 import pytest
 from attrs import evolve
 
-from meshswarm.features.alerts.decide import conditions
 from meshswarm.features.alerts.decide.firing import (
+    CALM_MS,
     GATHER_MS,
     PAUSE_MS,
     RECOVERY_MS,
@@ -14,14 +14,13 @@ from meshswarm.features.alerts.decide.firing import (
     firing,
 )
 from meshswarm.features.alerts.leader.documents import notification_json
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.job import Run, RunPhase, RunReason
 from meshswarm.model.node import Availability, NodeRole, NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
-from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
+from meshswarm.model.service import Dependency, Mode, RestartCondition, RestartPolicy
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume_backup import BackupSpec
-from meshswarm.reports.problems.causes import FRESH_MS
+from meshswarm.reports.problems.listing import FRESH_MS
 from meshswarm.reports.problems.services import ROLLED_BACK_MS
 from meshswarm.store.handlers import alerts as handlers
 from meshswarm.store.lookups.alerts import queue_of
@@ -179,8 +178,8 @@ def test_an_alert_carries_no_output_of_a_task(start, quote):
 def test_a_deploy_ends_a_crash_loop_only_once_its_tasks_last():
     cluster, anew = Cluster(), view([UP], [WEB], [task(WEB, 1, UP, created_at_ms=NOW_MS)])
     assert ["+crash_loop/web"] == cluster.reported(view([UP], [WEB], crashed(WEB)))
-    assert [] == cluster.reported(anew, conditions.CALM_MS - 1)
-    assert ["-crash_loop/web"] == cluster.reported(anew, conditions.CALM_MS)
+    assert [] == cluster.reported(anew, CALM_MS - 1)
+    assert ["-crash_loop/web"] == cluster.reported(anew, CALM_MS)
 
 
 def test_a_failed_task_that_is_not_restarted_fires_at_once():

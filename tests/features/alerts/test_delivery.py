@@ -17,14 +17,13 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from meshswarm.cluster.outbound import command
-from meshswarm.cluster.outbound.webhook import post
+from meshswarm.cluster.outbound.http_client import post
 from meshswarm.errors import Invalid
 from meshswarm.features.alerts.decide import firing
-from meshswarm.features.alerts.leader import life_signs, notifier
+from meshswarm.features.alerts.leader import notifier
 from meshswarm.ids import NodeId
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.alert import SEALED_RECEIVER
-from meshswarm.model.alert_target import webhook_of, words_of
+from meshswarm.model.alert import SEALED_RECEIVER, webhook_of, words_of
 from meshswarm.model.backup import BackupPlan
 from meshswarm.model.file import Secret
 from meshswarm.model.node import NodeDescription, NodeRole
@@ -116,7 +115,7 @@ async def test_a_message_outlives_failures_and_a_leader_that_dies_while_it_sends
 @pytest.fixture
 def quick_signs(monkeypatch):
     for name in ("LOOK_S", "HEARTBEAT_S", "RETRY_S", "ALONE_S"):
-        monkeypatch.setattr(life_signs, name, 0.02)
+        monkeypatch.setattr(notifier, name, 0.02)
 
 
 @pytest.mark.usefixtures("quick_signs")

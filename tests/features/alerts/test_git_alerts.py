@@ -7,7 +7,7 @@ from attrs import evolve
 
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
 from meshswarm.features.alerts.leader.documents import notification_json
-from meshswarm.model.alert_target import Payload
+from meshswarm.model.alert import Payload
 from meshswarm.model.rollout import FailureAction, UpdatePolicy
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy
 from meshswarm.model.task import Reason, TaskState

@@ -8,7 +8,7 @@ from attrs import evolve
 from meshswarm.cli.autoscale.status import verdicts_of
 from meshswarm.client import connected
 from meshswarm.features.autoscale.leader import autoscaler
-from meshswarm.features.autoscale.leader.source import MetricSource
+from meshswarm.features.autoscale.leader.autoscaler import MetricSource
 from meshswarm.ids import ServiceId
 from meshswarm.model.autoscale import Autoscale, Measures, Metric, Reading, Target
 from meshswarm.model.service import Service

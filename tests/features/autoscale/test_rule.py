@@ -7,9 +7,8 @@ import pytest
 from attrs import evolve
 
 from meshswarm.features.autoscale.decide.limits import limits_at
-from meshswarm.features.autoscale.decide.needs import History
+from meshswarm.features.autoscale.decide.needs import History, Supply
 from meshswarm.features.autoscale.decide.rule import ScalingDecision, decide
-from meshswarm.features.autoscale.decide.supply import Supply
 from meshswarm.ids import ServiceId
 from meshswarm.model.autoscale import (
     Autoscale,

@@ -12,10 +12,9 @@ from meshswarm.agent.runtimes.fake import FakeRuntime
 from meshswarm.agent.runtimes.interface import Executed
 from meshswarm.errors import Unavailable
 from meshswarm.features.autoscale.agent import LoadServer
-from meshswarm.features.autoscale.decide.needs import History
+from meshswarm.features.autoscale.decide.needs import History, supply_of
 from meshswarm.features.autoscale.decide.rule import decide
-from meshswarm.features.autoscale.decide.supply import supply_of
-from meshswarm.features.autoscale.leader import fan_out
+from meshswarm.features.autoscale.leader import sources
 from meshswarm.features.autoscale.leader import sources as amounts
 from meshswarm.features.autoscale.leader.sources import CommandSource, PrometheusSource, UsageSource
 from meshswarm.ids import TaskId
@@ -37,7 +36,7 @@ COMMAND = Target(metric=Metric.COMMAND, value=1, command=("42",))
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    monkeypatch.setattr(fan_out, "ROUND_S", PATIENCE_S)
+    monkeypatch.setattr(sources, "ROUND_S", PATIENCE_S)
     monkeypatch.setattr(amounts, "NUMBER_S", PATIENCE_S)
     monkeypatch.setattr("meshswarm.features.autoscale.leader.sources.ANSWER_S", PATIENCE_S)
 
@@ -164,21 +163,21 @@ async def test_the_last_line_of_a_command_must_be_a_number(monkeypatch):
 
 
 async def test_questions_are_bounded_and_those_left_out_come_first_next_time(monkeypatch):
-    monkeypatch.setattr(fan_out, "MAX_QUESTIONS", 2)
-    monkeypatch.setattr(fan_out, "ROUND_S", 0.01)
+    monkeypatch.setattr(sources, "MAX_QUESTIONS", 2)
+    monkeypatch.setattr(sources, "ROUND_S", 0.01)
     asked = []
 
     async def silent(key):
         asked.append(key)
         await asyncio.Event().wait()
 
-    _, failures = await fan_out.FanOut(PATIENCE_S).ask(range(5), silent)
+    _, failures = await sources.FanOut(PATIENCE_S).ask(range(5), silent)
     assert (asked, sorted(failures)) == ([0, 1], [0, 1, 2, 3, 4])
 
     async def only_first(key):
         return await silent(key) if key else asked.append(key)
 
-    asking = fan_out.FanOut(PATIENCE_S)
+    asking = sources.FanOut(PATIENCE_S)
     await asking.ask(range(3), only_first)
     asked.clear()
     await asking.ask(range(3), only_first)

@@ -2,10 +2,9 @@
 
 import pytest
 
-from meshswarm.features.autoscale.decide.usage import cpu_reading, memory_reading
-from meshswarm.model.autoscale import Reading
+from meshswarm.features.autoscale.decide.needs import cpu_reading, memory_reading
+from meshswarm.model.autoscale import Reading, Usage
 from meshswarm.model.resources import Resources
-from meshswarm.model.task_load import Usage
 from tests.support.builders import task_spec
 
 HALF = Resources(nano_cpus=500_000_000, memory_bytes=500)

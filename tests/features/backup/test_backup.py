@@ -13,16 +13,15 @@ from meshswarm.cluster.consensus.state_hash import Fingerprint, state_fingerprin
 from meshswarm.cluster.keys.secret_encryption import Sealed
 from meshswarm.cluster.manager_node import Identity, ManagerNode, Restored
 from meshswarm.cluster.members.membership import Membership
-from meshswarm.features.backup.file import BackupReader
+from meshswarm.features.backup.file import BackupReader, restore
 from meshswarm.features.backup.keys import BackupSecret
-from meshswarm.features.backup.restoring import restore
 from meshswarm.formats.encryption.key_file import wrapping_key
 from meshswarm.ids import ClusterId, Index
 from meshswarm.mesh.keys import raw
 from meshswarm.model.credential import CredentialKind
 from meshswarm.model.registry import RegistryLogin, sealed_name
 from meshswarm.store.commands import PutConfig, PutSecret
-from meshswarm.store.topics.registries import PutRegistryLogin
+from meshswarm.store.topics.credentials import PutRegistryLogin
 from meshswarm.store.view import View
 from tests.support.http_api import new_client, new_secret
 from tests.support.managers import OPS_PEER, Manager, Managers, idle_service, managers, until

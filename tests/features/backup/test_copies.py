@@ -12,10 +12,9 @@ from attrs import evolve
 from meshswarm.actions.backups.copies import choice_of
 from meshswarm.agent.volumes import host_folders
 from meshswarm.agent.volumes.data import VolumeData
-from meshswarm.cli.backup.choosing import until_of
-from meshswarm.cli.backup.data_restore import comment_on_choice
+from meshswarm.cli.backup.data_restore import comment_on_choice, until_of
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
-from meshswarm.features.backup.agent.replaced import ReplacedData
+from meshswarm.features.backup.agent.copies import ReplacedData
 from meshswarm.features.backup.decide.copies import all_copies
 from meshswarm.features.backup.decide.uses import plan_open, plan_swaps
 from meshswarm.features.backup.leader import keeper

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from attrs import evolve
 
 from meshswarm.control.standby.wanted import has_own_snapshots
-from meshswarm.features.backup.decide.daily import DAY_MS, TAKE_MS, daily_snapshots
+from meshswarm.features.backup.decide.orders import DAY_MS, TAKE_MS, daily_snapshots
 from meshswarm.features.backup.leader.keeper import BackupKeeper
 from meshswarm.model.standby import PoolFacts
 from meshswarm.store.commands import RemoveService

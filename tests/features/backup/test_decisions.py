@@ -25,7 +25,7 @@ from meshswarm.store.commands import PutSecretsKey
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.disks import Needs, claims
 from meshswarm.store.topics import backups as commands
-from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
+from meshswarm.store.topics.volumes import ClaimTransfer, ReportTransfer
 from tests.support.standby_world import A, B, C, StandbyWorld, stateful
 
 DAY_MS, MIB = 86_400_000, 1 << 20

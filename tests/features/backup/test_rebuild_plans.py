@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cluster.members.membership import Membership
-from meshswarm.features.backup.decide.rebuild import needless_nodes, plan_rebuild
+from meshswarm.features.backup.decide.restores import needless_nodes, plan_rebuild
 from meshswarm.formats.text_codes import GONE
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole

@@ -8,12 +8,11 @@ from meshswarm.errors import Conflict, Denied
 from meshswarm.features.backup.decide import rehearsals
 from meshswarm.features.backup.decide.trials import trial_spec
 from meshswarm.model.backup import EXCLUDE, OPEN_MS, REHEARSAL, Rehearsal, TrialResult
-from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import FileKind, FileUse
 from meshswarm.model.network import NetworkUse, Port
 from meshswarm.model.resources import Resources
-from meshswarm.model.service import RuntimeKind
+from meshswarm.model.service import Condition, Dependency, RuntimeKind
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import Mount, MountKind

@@ -5,11 +5,11 @@ from attrs import evolve
 
 from meshswarm.api.dashboard.models.survey import surveyed
 from meshswarm.cli.cluster.summary import summary
-from meshswarm.features.alerts.decide.conditions import troubles
+from meshswarm.features.alerts.decide.firing import troubles
 from meshswarm.model.backup import TRIAL
 from meshswarm.model.service import RestartCondition, RestartPolicy
 from meshswarm.model.task import TaskState
-from meshswarm.reports.explain.outages import outages
+from meshswarm.reports.explain.ways_out import outages
 from meshswarm.store.view import View
 from tests.support.builders import NOW_MS, node, service, task, view
 from tests.support.doctor_checks import check_services

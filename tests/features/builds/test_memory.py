@@ -8,7 +8,7 @@ import pytest
 
 from meshswarm.agent.memory_watch import MemoryWatch
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.builds.agent.memory import BuildMemory, shares
+from meshswarm.features.builds.agent.server import BuildMemory, shares
 from meshswarm.formats import oom_killer
 from tests.support.patience import PATIENCE_S
 

@@ -19,7 +19,7 @@ from meshswarm.mesh.requests import Request
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES, PUT, RUN, BuildRequest, Recipe
 from meshswarm.model.service import RuntimeKind
-from meshswarm.node.node_methods import METHODS
+from meshswarm.node.leader_features import METHODS
 from meshswarm.store.view import View
 
 ACCESS = Access(role=AccessRole.DEPLOY, stacks=("shop",))

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from meshswarm.features.disks.agent import engine_storage
-from meshswarm.features.disks.agent.engine_storage import containerd_root
+from meshswarm.features.disks.agent import inventory
+from meshswarm.features.disks.agent.inventory import containerd_root
 
 STORE = {"DriverStatus": [["driver-type", "io.containerd.snapshotter.v1"]]}
 
@@ -13,7 +13,7 @@ def using(address):
 
 
 def test_only_the_hosts_containerd_has_a_folder_outside_the_engines(tmp_path, monkeypatch):
-    monkeypatch.setattr(engine_storage, "CONTAINERD_SETTINGS", file := tmp_path / "config.toml")
+    monkeypatch.setattr(inventory, "CONTAINERD_SETTINGS", file := tmp_path / "config.toml")
     assert Path("/var/lib/containerd") == containerd_root(using("/run/containerd/containerd.sock"))
     assert containerd_root(using("/var/run/docker/containerd/containerd.sock")) is None
     assert containerd_root(STORE | {"SecurityOptions": ["name=rootless"]}) is None

@@ -5,8 +5,7 @@ from types import SimpleNamespace
 from typing import cast
 
 from meshswarm.agent.runtimes.interface import Runtime
-from meshswarm.features.disks.agent.engine_storage import EngineStorage
-from meshswarm.features.disks.agent.inventory import Inventory
+from meshswarm.features.disks.agent.inventory import EngineStorage, Inventory
 from meshswarm.formats import codec
 from meshswarm.mesh.requests import Request, whole_of
 from meshswarm.model.disk_use import Item, ItemKind, Items, ListRequest

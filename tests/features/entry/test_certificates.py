@@ -14,13 +14,11 @@ import pytest
 
 from meshswarm.cluster.manager_node import Identity
 from meshswarm.errors import Denied
-from meshswarm.features.backup.file import BackupReader
+from meshswarm.features.backup.file import BackupReader, restore
 from meshswarm.features.backup.keys import BackupSecret
-from meshswarm.features.backup.restoring import restore
 from meshswarm.features.entry.decide.orders import due
 from meshswarm.features.entry.leader.acme_program import result_of
-from meshswarm.features.entry.leader.keeper import CertificateKeeper
-from meshswarm.features.entry.leader.order_process import Order, Result
+from meshswarm.features.entry.leader.keeper import CertificateKeeper, Order, Result
 from meshswarm.formats import codec
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.entry import (

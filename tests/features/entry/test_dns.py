@@ -18,12 +18,12 @@ from meshswarm.features.entry.decide.dns import (
 from meshswarm.features.entry.decide.keepalived import duty_of
 from meshswarm.features.entry.decide.orders import obstacle_to
 from meshswarm.features.entry.decide.traefik import service_of
-from meshswarm.forecast.caveats import of_address
+from meshswarm.forecast.verdicts import of_address
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.entry import ENTRY, DnsReport, DnsSettings, DomainRecords, EntrySettings
 from meshswarm.model.node import NodeState
 from meshswarm.network.routes import routes_of
-from meshswarm.reports.problems.certificates import DNS_ALERT_MS, of_dns
+from meshswarm.reports.problems.setup import DNS_ALERT_MS, of_dns
 from meshswarm.store.commands import PutConfig, PutService
 from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.topics.entry import ConfigureDns, ConfigureEntry, PutDnsReport

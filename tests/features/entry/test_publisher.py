@@ -21,12 +21,10 @@ from attrs import evolve
 from meshswarm.agent.runtimes.interface import LogLine
 from meshswarm.entry.routing import Source
 from meshswarm.features.entry.agent import holds
-from meshswarm.features.entry.agent.challenges import Challenges
 from meshswarm.features.entry.agent.document import certificates_file, file_name
 from meshswarm.features.entry.agent.feed import counts_in, started_at
-from meshswarm.features.entry.agent.holds import Holds
-from meshswarm.features.entry.agent.publisher import Publisher
-from meshswarm.features.entry.agent.traefik_task import TraefikTask
+from meshswarm.features.entry.agent.holds import Challenges, Holds
+from meshswarm.features.entry.agent.publisher import Publisher, TraefikTask
 from meshswarm.features.entry.decide.traefik import (
     AGENT_HOST,
     HELD_PORT,

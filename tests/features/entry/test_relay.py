@@ -4,7 +4,7 @@ from unittest import mock
 
 from attrs import evolve
 
-from meshswarm.features.entry.agent import relay
+from meshswarm.features.entry.agent import address
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import Port
 from meshswarm.network.endpoints import Standing, TaskEndpoint
@@ -22,19 +22,19 @@ def with_entry(view):
 def test_only_other_nodes_relay_and_only_while_the_drained_one_has_an_entry():
     view = cluster(address=ADDRESS)
     routes = with_entry(drained(view, N1))
-    assert "dup to 192.0.2.1 drop" in relay.relay_rules(routes, N2)
-    assert "" == relay.relay_rules(routes, N1)
-    assert "" == relay.relay_rules(evolve(routes, tasks=Map()), N2)
-    assert "" == relay.relay_rules(with_entry(view), N2)
-    assert "" == relay.relay_rules(with_entry(drained(cluster(address="2001:db8::100"), N1)), N2)
+    assert "dup to 192.0.2.1 drop" in address.relay_rules(routes, N2)
+    assert "" == address.relay_rules(routes, N1)
+    assert "" == address.relay_rules(evolve(routes, tasks=Map()), N2)
+    assert "" == address.relay_rules(with_entry(view), N2)
+    assert "" == address.relay_rules(with_entry(drained(cluster(address="2001:db8::100"), N1)), N2)
 
 
 def test_the_rules_are_renewed_and_stay_until_they_expire(monkeypatch):
-    monkeypatch.setattr(relay, "Nftables", nftables := mock.Mock())
-    keeper = relay.Relay()
+    monkeypatch.setattr(address, "Nftables", nftables := mock.Mock())
+    keeper = address.Relay()
     for now_s, rules in ((100, ""), (101, "x"), (102, "x"), (103, "x"), (110, "")):
         keeper.keep(rules, now_s)
     assert 2 == nftables().run.call_count
-    keeper.keep("", 103 + relay.LINGER_S)
+    keeper.keep("", 103 + address.LINGER_S)
     keeper.keep("", 999)
     assert 3 == nftables().run.call_count

@@ -3,10 +3,8 @@
 import pytest
 
 from meshswarm.errors import Invalid
-from meshswarm.features.git.decide.addresses import parsed
-from meshswarm.features.git.decide.logins import changed_login
-from meshswarm.model.git import Login
-from meshswarm.model.git_messages import LoginChange
+from meshswarm.features.git.decide.addresses import changed_login, parsed
+from meshswarm.model.git import Login, LoginChange
 
 TOKEN, SSH = Login(user="u", token="t", ca=b"c"), Login(private_key=b"k", known_hosts="h")
 

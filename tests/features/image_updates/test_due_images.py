@@ -10,7 +10,7 @@ from meshswarm.actions.registries.pins import Unresolved
 from meshswarm.cli.cluster.summary import summary
 from meshswarm.compose.convert.image_updates import with_rehearsed_updates
 from meshswarm.errors import Conflict
-from meshswarm.features.alerts.decide.conditions import troubles
+from meshswarm.features.alerts.decide.firing import troubles
 from meshswarm.features.image_updates.decide import DAY_MS, due_checks, due_releases
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.registry import AnswerKind, RegistryAnswer, RegistryLogin
@@ -21,7 +21,7 @@ from meshswarm.store.commands import PutStack
 from meshswarm.store.lookups.stopped import stopped
 from meshswarm.store.lookups.vitals import about_image
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.topics.registries import PutRegistryLogin
+from meshswarm.store.topics.credentials import PutRegistryLogin
 from meshswarm.store.topics.vitals import Observe
 from tests.support.builders import node, service_spec
 from tests.support.doctor_checks import check_services

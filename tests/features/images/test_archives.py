@@ -10,13 +10,11 @@ import pytest
 
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import Conflict, Corrupt
-from meshswarm.features.images.agent.blob_cache import BlobCache
-from meshswarm.features.images.agent.blob_files import BlobFile, BlobFiles, surplus
+from meshswarm.features.images.agent.blob_cache import BlobCache, BlobFile, BlobFiles, surplus
 from meshswarm.features.images.agent.engine_store import partial_archive
 from meshswarm.features.images.agent.image_transfer import Transfer
 from meshswarm.features.images.agent.saved_archive import SavedImage
-from meshswarm.model.image import Image
-from meshswarm.model.image_messages import Location
+from meshswarm.model.image import Image, Location
 from meshswarm.model.task import Reason
 from tests.support.images import blob_of, config_of, manifest_of, saved, tar_of
 

@@ -5,14 +5,14 @@ import shutil
 import pytest
 
 from meshswarm.errors import Corrupt
-from meshswarm.features.images.agent import download
+from meshswarm.features.images.agent import image_transfer
 from meshswarm.store.lookups.images import irreplaceable
 from tests.actions.stacks.test_folders import LARGE, running
 
 
 async def test_blobs_that_all_nodes_lost_come_back_from_a_backup(tmp_path, monkeypatch):
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/engine")
-    monkeypatch.setattr(download, "PAUSES_S", ())
+    monkeypatch.setattr(image_transfer, "PAUSES_S", ())
     (backup := tmp_path / "backup").mkdir()
     async with running(tmp_path) as cluster:
         cluster.write("data/rows")

@@ -5,15 +5,14 @@ from types import SimpleNamespace
 import pytest
 from attrs import evolve
 
-from meshswarm.cli.images.commands import images
+from meshswarm.cli.images import images
 from meshswarm.errors import Unavailable
 from meshswarm.features.images.holders import find_holders
 from meshswarm.features.images.reminders import ImageReminders
 from meshswarm.formats import codec
 from meshswarm.formats.text_codes import ON_NO_NODE
 from meshswarm.mesh.requests import Reply
-from meshswarm.model.image import Image, ImageName
-from meshswarm.model.image_messages import KEEP, Inventory
+from meshswarm.model.image import KEEP, Image, ImageName, Inventory
 from meshswarm.model.task import TaskState
 from meshswarm.store.commands import RetryService
 from meshswarm.store.persistent_map import Map

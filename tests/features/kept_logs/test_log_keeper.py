@@ -10,7 +10,7 @@ from attrs import evolve
 
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
 from meshswarm.agent.runtimes.interface import LogLine
-from meshswarm.agent.serving.logs import Fullness, serve_logs
+from meshswarm.agent.serving.requests import Fullness, serve_logs
 from meshswarm.agent.task_record import HeldState, TaskRecord
 from meshswarm.errors import Corrupt, NotFound
 from meshswarm.features.kept_logs import agent

@@ -7,12 +7,12 @@ from meshswarm.cluster.clients.needs import NEEDS, TABLE_NEEDS
 from meshswarm.errors import Denied, Invalid, NotFound
 from meshswarm.features.last_words.decide import AT_ONCE, due_tasks, last_of
 from meshswarm.model.access import Access, AccessRole, Need
-from meshswarm.model.last_words import MAX_BYTES, MAX_LINES, MAX_OF_SERVICE, KeptLine
+from meshswarm.model.kept_logs import MAX_BYTES, MAX_LINES, MAX_OF_SERVICE, KeptLine
 from meshswarm.model.task import TaskState
 from meshswarm.store.apply import apply_command
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import RemoveStack
-from meshswarm.store.topics.last_words import KeepLastWords
+from meshswarm.store.topics.vitals import KeepLastWords
 from meshswarm.store.view import Table
 from tests.support.fake_cluster import cluster_of, stack, then, with_stack, with_task
 
@@ -46,7 +46,7 @@ def test_a_crash_loop_adds_one_entry_a_minute_and_displaces_no_other_service():
 
 
 def test_a_full_cluster_keeps_the_newest_and_does_not_fetch_the_others_again(monkeypatch):
-    monkeypatch.setattr("meshswarm.store.lookups.last_words.MAX_OF_CLUSTER", AT_ONCE)
+    monkeypatch.setattr("meshswarm.store.lookups.vitals.MAX_OF_CLUSTER", AT_ONCE)
     view, added = after_round(failed(*"abcdef"), 1)
     assert added == AT_ONCE
     view, _ = after_round(with_task(view, "shop_a", 1, "n1", TaskState.FAILED), 2)

@@ -5,7 +5,7 @@ from attrs import evolve
 
 from meshswarm.control.nodes.states import forgettable
 from meshswarm.errors import Conflict, Invalid
-from meshswarm.features.pools.decide.down_hosts import TOGETHER_MS
+from meshswarm.features.pools.decide.provider_answers import TOGETHER_MS
 from meshswarm.features.pools.decide.steps import DRAIN_MS, decide_pool
 from meshswarm.ids import JobId
 from meshswarm.model.image import Blob, Manifest

@@ -13,9 +13,9 @@ import pytest
 
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.standby.agent.btrfs import storage, system
-from meshswarm.features.standby.agent.btrfs.pool_copies import PoolCopies
-from meshswarm.features.standby.agent.btrfs.pool_health import UNREADABLE
 from meshswarm.features.standby.agent.btrfs.retained import retained_in
+from meshswarm.features.standby.agent.btrfs.retained_calls import PoolCopies
+from meshswarm.features.standby.agent.btrfs.system import UNREADABLE
 from meshswarm.model.backup import Origin, OriginKind
 from tests.features.standby import test_btrfs_pool
 from tests.support.btrfs_pools import GROUP, MIB, sh

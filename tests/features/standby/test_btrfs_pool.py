@@ -14,14 +14,14 @@ import pytest
 from attrs import evolve
 
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
-from meshswarm.agent.runtimes.docker.volumes.filling import Filling
+from meshswarm.agent.runtimes.docker.volumes.volume_engine import Filling
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
 from meshswarm.features.standby.agent.btrfs import live_volumes, storage, system
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
-from meshswarm.features.standby.agent.btrfs.engine import PoolEngine
-from meshswarm.features.standby.agent.btrfs.pool_health import use_of
+from meshswarm.features.standby.agent.btrfs.live_volumes import PoolEngine
 from meshswarm.features.standby.agent.btrfs.retained_calls import RetainedCalls
+from meshswarm.features.standby.agent.btrfs.system import use_of
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.features.standby.agent.primaries import Primaries
 from meshswarm.model.standby import (

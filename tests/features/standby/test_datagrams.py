@@ -6,11 +6,11 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
+from meshswarm.features.standby.agent.deputy import OverlayDatagrams
 from meshswarm.ids import NodeId
 from meshswarm.mesh.keys import KeyPair, generate
 from meshswarm.model.standby import GroupPeer, VolumeGroup
-from meshswarm.store.group_assignments import GroupAssignment
+from meshswarm.store.assignments import GroupAssignment
 from tests.support.patience import PATIENCE_S
 
 A, B, STRANGER = generate(), generate(), generate()

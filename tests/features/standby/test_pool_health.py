@@ -4,7 +4,7 @@ import errno
 
 import pytest
 
-from meshswarm.features.standby.agent.btrfs.pool_health import (
+from meshswarm.features.standby.agent.btrfs.system import (
     BROKEN,
     FULL,
     HANGING,

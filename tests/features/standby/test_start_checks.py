@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from meshswarm.features.standby.agent import start_checks
-from meshswarm.store.group_assignments import group_assignments_of
+from meshswarm.store.assignments import group_assignments_of
 from tests.support.standby_world import B, C, StandbyWorld, standby_report
 
 

@@ -18,7 +18,7 @@ from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.topics.backups import AdvanceRestore
 from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
-from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
+from meshswarm.store.topics.volumes import ClaimTransfer, ReportTransfer
 from tests.features.backup.test_decisions import World
 from tests.support.standby_world import A, B, C, StandbyWorld, primary_report, stateful
 

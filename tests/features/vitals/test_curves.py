@@ -6,19 +6,19 @@ import pytest
 from attrs import evolve
 
 from meshswarm.answers import NodeStats, TaskStats
-from meshswarm.api.dashboard.models.week import week_of
+from meshswarm.api.dashboard.models.usage import week_of
 from meshswarm.entry.traffic import CLIENTS, Counts
 from meshswarm.features.entry.agent.feed import answers_in
 from meshswarm.features.vitals import leader
 from meshswarm.features.vitals.decide.points import Measurement, points_of
-from meshswarm.features.vitals.decide.requests import (
+from meshswarm.features.vitals.decide.releases import (
     Interval,
     growth,
     observed,
     remembered,
     requests_of,
 )
-from meshswarm.features.vitals.week import add_points, read_points
+from meshswarm.features.vitals.leader import add_points, read_points
 from meshswarm.model.vitals import STEP_MS, WEEK_MS, Observation, Point
 from tests.support.builders import NOW_MS, node, service, task, view
 from tests.support.shop import Shop

@@ -7,8 +7,14 @@ from attrs import evolve
 
 from meshswarm.entry.traffic import CLIENTS, Counts
 from meshswarm.features.vitals.decide import releases
-from meshswarm.features.vitals.decide.releases import Comparison, Evidence, gathered, verdict
-from meshswarm.features.vitals.decide.requests import Interval, baseline
+from meshswarm.features.vitals.decide.releases import (
+    Comparison,
+    Evidence,
+    Interval,
+    baseline,
+    gathered,
+    verdict,
+)
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import FailureAction, RolloutPhase, UpdateOrder
 from meshswarm.model.task import Health, TaskState

@@ -19,7 +19,7 @@ from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume_backup import BackupSource, BackupSpec, Upload
-from meshswarm.node.node_methods import METHODS
+from meshswarm.node.leader_features import METHODS
 from meshswarm.reports.event_history import changes
 from meshswarm.reports.why import why
 from meshswarm.store.command_access import check_command

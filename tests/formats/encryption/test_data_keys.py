@@ -3,7 +3,7 @@
 import pytest
 
 from meshswarm.errors import Corrupt
-from meshswarm.formats.encryption.data_keys import OVERHEAD_BYTES, DataKey, KeyRing
+from meshswarm.formats.encryption.key_file import OVERHEAD_BYTES, DataKey, KeyRing
 
 KEY = DataKey(bytes(range(32)))
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from meshswarm.errors import Corrupt
 from meshswarm.formats.encryption import sealed_file
-from meshswarm.formats.encryption.data_keys import NO_KEYS, DataKey, KeyRing
+from meshswarm.formats.encryption.key_file import NO_KEYS, DataKey, KeyRing
 from meshswarm.formats.encryption.sealed_file import (
     SealedWriter,
     check_without_key,

@@ -3,13 +3,12 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.runtimes.data_failures import DataGone
+from meshswarm.agent.runtimes.interface import DataGone
 from meshswarm.api.dashboard.models.overview import Filter, overview
 from meshswarm.api.dashboard.models.service_page import service_page
 from meshswarm.api.dashboard.models.survey import Quorum, Scene, surveyed
-from meshswarm.api.metrics.facts import Facts
-from meshswarm.api.metrics.table import SECTIONS
-from meshswarm.cli.alerts.rows import status
+from meshswarm.api.metrics.table import SECTIONS, Facts
+from meshswarm.cli.alerts import status_rows
 from meshswarm.cli.services.why import in_lines
 from meshswarm.errors import Invalid
 from meshswarm.features.alerts.decide.firing import alert_changes, firing
@@ -17,10 +16,9 @@ from meshswarm.model.backup import PLAN, Backup, BackupPlan, Part, PartKind, Res
 from meshswarm.model.job import RunPhase
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume_backup import BackupSpec
-from meshswarm.reports.explain.outages import outages
-from meshswarm.reports.explain.ways_out import ways_out
+from meshswarm.reports.explain.ways_out import outages, ways_out
 from meshswarm.reports.why import why
-from meshswarm.store.lookups.volume_backups import source_of
+from meshswarm.store.lookups.volume_transfers import source_of
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.jobs import RunJob
 from meshswarm.store.topics.volumes import ForgetVolumes
@@ -218,7 +216,7 @@ def test_the_metric_counts_only_whole_backups():
 def test_a_cluster_on_hold_stores_no_alert_and_says_so():
     view = backed_up(lost(shop()), is_held=True)
     assert [] == alert_changes(view, FOUR_MS)
-    assert "meshswarm backup resume" in status(view, FOUR_MS).rows[0]["message"]
+    assert "meshswarm backup resume" in status_rows(view, FOUR_MS).rows[0]["message"]
     assert "meshswarm backup resume" in next(check_backups(view, FOUR_MS)).hint
     assert "meshswarm backup resume" in overview(scene(view), Filter()).says[-1].details[-1]
 

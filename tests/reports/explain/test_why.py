@@ -4,7 +4,6 @@ import pytest
 from attrs import evolve
 
 from meshswarm.cli.cluster.summary import summary
-from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.network import Port
 from meshswarm.model.node import NodeState
 from meshswarm.model.placement import Placement
@@ -12,7 +11,9 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.rollout import Rollout, RolloutPhase, UpdateOrder, UpdatePolicy
 from meshswarm.model.service import (
     Comparison,
+    Condition,
     Constraint,
+    Dependency,
     Mode,
     RestartCondition,
     RestartPolicy,

@@ -9,18 +9,16 @@ from meshswarm.cli.cluster.summary import summary
 from meshswarm.cli.doctor.command import in_words, row_of
 from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.model.backup import EXCLUDE
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.node import Availability, NodeRole, NodeState
 from meshswarm.model.resources import Resources
 from meshswarm.model.rollout import RolloutPhase
-from meshswarm.model.service import Mode
+from meshswarm.model.service import Dependency, Mode
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.vitals import Requests
 from meshswarm.reports.explain.standby import copies_in_lines
 from meshswarm.reports.problems.codes import NOTE, Code
 from meshswarm.reports.problems.listing import problems_in
-from meshswarm.reports.problems.measures import Measures
-from meshswarm.reports.problems.problem import MAX_SENTENCE, Problem, problem_row
+from meshswarm.reports.problems.problem import MAX_SENTENCE, Measures, Problem, problem_row
 from meshswarm.reports.problems.services import DOWN_MS, ROLLED_BACK_MS, WAIT_MS
 from meshswarm.reports.why import why
 from meshswarm.store.lookups.stopped import stopped

@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.features.alerts.decide.conditions import troubles
+from meshswarm.features.alerts.decide.firing import troubles
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.node_condition import ConditionKind, NodeCondition
 from meshswarm.model.resources import Resources

@@ -11,7 +11,7 @@ from meshswarm.cluster.snapshots import schedule as snapshot_schedule
 from meshswarm.forecast.clock import EventLoop, Work
 from meshswarm.forecast.disk import Disk, Write
 from meshswarm.ids import Index
-from meshswarm.raft import outbox
+from meshswarm.raft import ready
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.log import RaftLog
 from meshswarm.raft.messages import AppendReply, Message, RequestVote, VoteReply
@@ -23,9 +23,9 @@ from meshswarm.store.view_encoding import view_slices
 
 
 def sends_early(patch: pytest.MonkeyPatch, kind: type[Message]) -> None:
-    right = outbox.waits_for_disk
+    right = ready.waits_for_disk
     wrong = lambda message: right(message) and not isinstance(message, kind)  # noqa: E731
-    patch.setattr(outbox, "waits_for_disk", wrong)
+    patch.setattr(ready, "waits_for_disk", wrong)
 
 
 def tells_its_vote_early(patch: pytest.MonkeyPatch) -> None:

@@ -3,8 +3,7 @@
 import pytest
 
 from meshswarm.ids import Index
-from meshswarm.raft import follower_role, leader_role, quorum
-from meshswarm.raft import lost_data as raft_losses
+from meshswarm.raft import election, follower_role, leader_role, quorum
 from meshswarm.raft.messages import AppendEntries, Heartbeat, HeartbeatReply
 from meshswarm.raft.progress import Progress
 from meshswarm.raft.quorum import VoteResult
@@ -27,7 +26,7 @@ def founds_without_all(patch: pytest.MonkeyPatch) -> None:
     def vote_result(state: RaftState, race: Campaign) -> VoteResult:
         return quorum.vote_result(state.conf.voters, race.votes)
 
-    patch.setattr(raft_losses, "vote_result", vote_result)
+    patch.setattr(election, "vote_result", vote_result)
 
 
 def recovers_unvouched(patch: pytest.MonkeyPatch) -> None:

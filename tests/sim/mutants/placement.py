@@ -13,7 +13,7 @@ from meshswarm.features.volume_transfers.decide import MovePlan
 from meshswarm.forecast import narrowing, verdicts
 from meshswarm.model.service import TaskSpec
 from meshswarm.reports import why
-from meshswarm.reports.problems import causes, listing, services, standby
+from meshswarm.reports.problems import listing, services, standby
 
 
 def moves_to_a_full_node(patch: pytest.MonkeyPatch) -> None:
@@ -98,12 +98,12 @@ def blames_a_node_that_is_up(patch: pytest.MonkeyPatch) -> None:
 
 def names_a_missing_cause(patch: pytest.MonkeyPatch) -> None:
     """A cause is named without a look at whether it is listed."""
-    patch.setattr(causes.Causes, "_key", lambda me, subject, code, *_: f"{code.label}/{subject}")
+    patch.setattr(listing.Causes, "_key", lambda me, subject, code, *_: f"{code.label}/{subject}")
 
 
 def finds_no_causes(patch: pytest.MonkeyPatch) -> None:
     """Each problem stands alone."""
-    patch.setattr(causes.Causes, "cause_of", lambda me, problem: "")
+    patch.setattr(listing.Causes, "cause_of", lambda me, problem: "")
 
 
 def judges_without_other_stacks(patch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from meshswarm.agent.supervisor import Supervisor
-from meshswarm.cluster import agreed_clock, log_clock
+from meshswarm.cluster import log_clock
 from meshswarm.cluster.agents.sessions import AgentSessions
 from meshswarm.cluster.consensus.proposals import Proposals
 from meshswarm.cluster.log_clock import LogClock
@@ -66,7 +66,7 @@ def lets_time_stand(patch: pytest.MonkeyPatch) -> None:
 
 def believes_its_own_clock(patch: pytest.MonkeyPatch) -> None:
     """A manager does not compare its clock with those of the others."""
-    patch.setattr(agreed_clock, "_nearest", lambda present, own, offsets: own)
+    patch.setattr(log_clock, "_nearest", lambda present, own, offsets: own)
 
 
 def keeps_a_wrong_time(patch: pytest.MonkeyPatch) -> None:

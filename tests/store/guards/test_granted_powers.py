@@ -5,13 +5,12 @@ import shlex
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.hosts.lost_rights import lost_rights
+from meshswarm.actions.hosts.upgrade import lost_rights
 from meshswarm.cli.main import main
 from meshswarm.errors import Denied
 from meshswarm.mesh import keys
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.config import PATH_LABEL
-from meshswarm.model.file import FileKind, FileUse
+from meshswarm.model.file import PATH_LABEL, FileKind, FileUse
 from meshswarm.model.git import Folder, SourceSpec
 from meshswarm.model.job import JobSpec
 from meshswarm.model.network import NetworkMode

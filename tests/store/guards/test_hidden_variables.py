@@ -5,13 +5,12 @@ from typing import get_args, get_type_hints
 
 import attrs
 
-from meshswarm.api.docker.service_rows import service_row
+from meshswarm.api.docker.task_rows import service_row
 from meshswarm.ids import Version
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.alert import Notification
 from meshswarm.model.backup import TRIAL, Opening, Rehearsal, Restore
-from meshswarm.model.config import PATH_LABEL, UNDATED_LABEL
-from meshswarm.model.file import FileKind
+from meshswarm.model.file import PATH_LABEL, UNDATED_LABEL, FileKind
 from meshswarm.model.git import GitStack
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import Mode, TaskSpec

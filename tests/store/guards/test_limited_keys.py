@@ -7,21 +7,20 @@ from meshswarm.entry.services import NETWORK
 from meshswarm.errors import Denied
 from meshswarm.ids import Index, NodeId, Version
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.docker_objects import DeclaredNetwork
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import FileKind
 from meshswarm.model.job import JobSpec
 from meshswarm.model.network import NetworkUse, Port, Protocol
 from meshswarm.model.placement import Affinity, Placement
-from meshswarm.model.service import Comparison, Constraint, Mode, RuntimeKind
+from meshswarm.model.service import Comparison, Constraint, Dependency, Mode, RuntimeKind
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store import commands
 from meshswarm.store.command_access import Touched, check_command, check_stacks
 from meshswarm.store.commands import PutService, PutStack, RemoveStack, RollBackService
+from meshswarm.store.topics.cluster import RecordOwners
 from meshswarm.store.topics.docker_objects import DeclareNetwork, PostService, RemoveNetwork
-from meshswarm.store.topics.owners import RecordOwners
 from meshswarm.store.topics.volumes import ForgetVolumes, HoldVolumes
 from meshswarm.store.view import Table
 from tests.support.builders import service_spec

@@ -4,7 +4,7 @@ The stored format stays the same, with zeros in place of nonce and tag, so that 
 cipher makes the difference.
 """
 
-from meshswarm.formats.encryption.data_keys import OVERHEAD_BYTES, DataKey
+from meshswarm.formats.encryption.key_file import OVERHEAD_BYTES, DataKey
 
 
 def _not_encrypted(_: DataKey, data: bytes, place: bytes) -> bytes:

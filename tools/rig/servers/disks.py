@@ -15,7 +15,7 @@ from pathlib import Path
 from attrs import frozen
 
 from meshswarm.actions.hosts.bundles import pinned
-from meshswarm.actions.hosts.packages import PROGRAMS
+from meshswarm.actions.hosts.facts import PROGRAMS
 from tools import bundles
 from tools.rig import debian
 from tools.rig.debian import PINS, call

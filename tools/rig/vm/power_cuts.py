@@ -15,7 +15,7 @@ from collections.abc import Collection, Mapping
 from functools import partial
 
 from meshswarm.actions.hosts import layout
-from meshswarm.actions.standby.copies import copy_statuses
+from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from meshswarm.errors import Unavailable

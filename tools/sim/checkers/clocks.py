@@ -2,10 +2,10 @@
 
 from collections.abc import Callable, Collection, Sequence
 
-from meshswarm.cluster.agreed_clock import TOLERANCE_MS, HostClocks
+from meshswarm.cluster.log_clock import TOLERANCE_MS, HostClocks
 from meshswarm.control.clock import AHEAD_MS
+from meshswarm.forecast.clock import Violation
 from meshswarm.forecast.hosts import Host
-from meshswarm.forecast.violation import Violation
 from meshswarm.ids import NodeId
 from meshswarm.store.view import View
 

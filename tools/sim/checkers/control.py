@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable
 
 from attrs import define, field
 
-from meshswarm.forecast.violation import Violation
+from meshswarm.forecast.clock import Violation
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import Availability, NodeState

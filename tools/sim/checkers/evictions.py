@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from attrs import evolve
 
-from meshswarm.forecast.violation import Violation
+from meshswarm.forecast.clock import Violation
 from meshswarm.ids import Index
 from meshswarm.model.node import Availability
 from meshswarm.model.rollout import UpdateOrder

@@ -5,7 +5,7 @@ The checker has its own small model of services and jobs, which it updates from 
 
 from attrs import define, evolve, field
 
-from meshswarm.forecast.violation import Violation
+from meshswarm.forecast.clock import Violation
 from meshswarm.ids import ClientId, Index, ServiceId, digest_id
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec, TaskSpec

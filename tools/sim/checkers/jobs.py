@@ -6,7 +6,7 @@ It looks only at the rows of the state and at the tasks that start. All simulate
 
 from attrs import define, field
 
-from meshswarm.forecast.violation import Violation
+from meshswarm.forecast.clock import Violation
 from meshswarm.ids import JobId, ServiceId, TaskId
 from meshswarm.model.service import RestartCondition
 from meshswarm.model.task import Task

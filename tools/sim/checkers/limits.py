@@ -1,7 +1,7 @@
 """Checks that queues, messages and tables stay within their limits, whenever they may have
 grown."""
 
-from meshswarm.forecast.violation import Violation
+from meshswarm.forecast.clock import Violation
 from meshswarm.ids import Index
 from meshswarm.raft.core import RaftCore
 from meshswarm.raft.log import ENTRY_OVERHEAD_BYTES

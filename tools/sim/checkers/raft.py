@@ -8,8 +8,8 @@ from collections.abc import Iterable, Sequence
 from attrs import define, field
 
 from meshswarm.cluster.journal.files import JournalWrite
+from meshswarm.forecast.clock import Violation
 from meshswarm.forecast.disk import Disk
-from meshswarm.forecast.violation import Violation
 from meshswarm.ids import Index, NodeId, Term
 from meshswarm.raft import confchange
 from meshswarm.raft.errors import ConfChangeRefused

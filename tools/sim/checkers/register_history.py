@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 
 from attrs import define, evolve, field
 
-from meshswarm.forecast.violation import Violation
+from meshswarm.forecast.clock import Violation
 from meshswarm.ids import NodeId
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.view import View

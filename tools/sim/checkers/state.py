@@ -11,9 +11,9 @@ from attrs import define, field
 
 from meshswarm.agent.task_record import Held, HeldState, Prepare, Remove, Start, Stop
 from meshswarm.cluster.journal.files import JournalWrite
+from meshswarm.forecast.clock import Violation
 from meshswarm.forecast.disk import Disk
 from meshswarm.forecast.hosts import Host
-from meshswarm.forecast.violation import Violation
 from meshswarm.ids import Index, NodeId, TaskId
 from meshswarm.model.task import Health, Task, TaskState
 from meshswarm.raft.core import RaftCore

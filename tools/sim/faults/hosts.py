@@ -3,8 +3,7 @@
 from functools import partial
 
 from meshswarm.forecast.disk import SYNC_MS
-from meshswarm.forecast.hosts import Host
-from meshswarm.forecast.shape import ELECTION_MS
+from meshswarm.forecast.hosts import ELECTION_MS, Host
 from meshswarm.ids import NodeId
 from tools.sim.faults.context import FaultContext
 

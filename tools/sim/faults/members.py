@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from meshswarm.errors import MeshswarmError
-from meshswarm.forecast.shape import Shape
+from meshswarm.forecast.hosts import Shape
 from meshswarm.ids import NodeId
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import NodeRole

@@ -21,7 +21,7 @@ from meshswarm.store.topics.standby import (
     ReportStartCheck,
     ReportSync,
 )
-from meshswarm.store.topics.volume_transfers import CancelTransfer, ClaimTransfer, ReportTransfer
+from meshswarm.store.topics.volumes import CancelTransfer, ClaimTransfer, ReportTransfer
 from tools.sim.placement.cluster import Cluster
 from tools.sim.placement.story import HOST_PATH
 

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 from meshswarm.control.decide import decide
 from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
-from meshswarm.control.pass_cache import Kept
-from meshswarm.forecast.violation import Violation
+from meshswarm.control.pass_state import Kept
+from meshswarm.forecast.clock import Violation
 from meshswarm.ids import Index, NodeId, Term
 from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.model.resources import Resources

@@ -8,8 +8,8 @@ from typing import Any
 
 from attrs import evolve, fields
 
+from meshswarm.forecast.clock import Violation, describe
 from meshswarm.forecast.trace import Listener
-from meshswarm.forecast.violation import Violation, describe
 from meshswarm.reports.problems.problem import Problem, problem_row
 from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.lookups.volume_transfers import unfinished

@@ -11,7 +11,6 @@ from random import Random
 
 from attrs import evolve, frozen
 
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.network import Port
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.resources import Resources
@@ -19,6 +18,7 @@ from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import (
     Comparison,
     Constraint,
+    Dependency,
     Mode,
     ServiceSpec,
     TaskSpec,

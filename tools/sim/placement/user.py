@@ -15,7 +15,7 @@ from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store.commands import Command, PutService, RemoveService, RestartService, UpdateNode
 from meshswarm.store.outcome import Outcome
-from meshswarm.store.topics.volume_transfers import BeginTransfer
+from meshswarm.store.topics.volumes import BeginTransfer
 from meshswarm.store.view import Table, View
 from tools.sim.placement.agents import Agents
 from tools.sim.placement.cluster import Cluster

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from meshswarm.forecast.violation import Violation
+from meshswarm.forecast.clock import Violation
 from meshswarm.model.standby import Switch, VolumeGroup
 from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
 from meshswarm.store.view import Key, View

@@ -6,11 +6,9 @@ from attrs import evolve
 
 from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.features.standby.synchrony import Link
-from meshswarm.forecast.clock import EventLoop
-from meshswarm.forecast.hosts import Host
-from meshswarm.forecast.shape import Shape
+from meshswarm.forecast.clock import EventLoop, Violation
+from meshswarm.forecast.hosts import Host, Shape
 from meshswarm.forecast.trace import Listener
-from meshswarm.forecast.violation import Violation
 from meshswarm.ids import NodeId
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import StandbyPolicy

@@ -2,7 +2,7 @@
 
 import random
 
-from meshswarm.forecast.shape import Shape
+from meshswarm.forecast.hosts import Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.model.standby import PoolFacts
 from meshswarm.store.lookups.standby import sorted_groups

@@ -5,9 +5,8 @@ from collections.abc import Iterator
 from attrs import evolve
 
 from meshswarm.control.standby.wanted import volumes_in, wishes_in
-from meshswarm.model.dependency import Dependency
 from meshswarm.model.placement import Affinity, Placement
-from meshswarm.model.service import ServiceSpec
+from meshswarm.model.service import Dependency, ServiceSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import Command, PutService, RestartService
 from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups

@@ -8,11 +8,11 @@ Only a user may give writes up for a copy from before the last takeover, move or
 
 from collections.abc import Iterator, Mapping
 
+from meshswarm.forecast.clock import Violation
 from meshswarm.forecast.trace import Trace
-from meshswarm.forecast.violation import Violation
 from meshswarm.ids import NodeId
 from meshswarm.model.standby import CopyState, Switch, TakeoverKind, VolumeGroup
-from meshswarm.reports.explain.standby_losses import lost_ms_of
+from meshswarm.reports.explain.standby import lost_ms_of
 from meshswarm.store.lookups.standby import can_start_groups, groups_by_volume, sorted_groups
 from meshswarm.store.view import Key, Table, View
 from tools.sim.checkers.control import ControlChecker

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from meshswarm.control.standby.wanted import volumes_in
-from meshswarm.forecast.shape import Shape
+from meshswarm.forecast.clock import Violation, describe
+from meshswarm.forecast.hosts import Shape
 from meshswarm.forecast.trace import Listener
-from meshswarm.forecast.violation import Violation, describe
 from meshswarm.model.standby import PoolFacts
 from meshswarm.store.lookups.standby import groups_by_volume
 from tools.sim.checkers.control import slot_faults

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from meshswarm.control.standby.wanted import volumes_in
-from meshswarm.forecast.violation import Violation
+from meshswarm.forecast.clock import Violation
 from meshswarm.model.node import NodeRole
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.store.lookups.standby import sorted_groups

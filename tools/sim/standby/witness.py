@@ -6,17 +6,14 @@ from functools import partial
 
 from attrs import evolve
 
-from meshswarm.agent.agent import Agent
+from meshswarm.agent.agent import Agent, Surroundings
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
-from meshswarm.agent.surroundings import Surroundings
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.features.standby import access
-from meshswarm.forecast.clock import EventLoop
-from meshswarm.forecast.hosts import Host
+from meshswarm.forecast.clock import EventLoop, Violation
+from meshswarm.forecast.hosts import HEARTBEAT_MS, Host, Shape
 from meshswarm.forecast.ideal_agent import SimCalls
-from meshswarm.forecast.shape import HEARTBEAT_MS, Shape
 from meshswarm.forecast.trace import Listener
-from meshswarm.forecast.violation import Violation
 from meshswarm.ids import NodeId
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeDescription

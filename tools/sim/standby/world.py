@@ -6,9 +6,8 @@ from functools import partial
 
 from attrs import evolve, fields
 
-from meshswarm.agent.agent import Agent
+from meshswarm.agent.agent import Agent, Surroundings
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
-from meshswarm.agent.surroundings import Surroundings
 from meshswarm.agent.task_record import Start
 from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.features.standby import access
@@ -16,9 +15,8 @@ from meshswarm.features.standby.agent.deputy import stand_in
 from meshswarm.features.standby.agent.keeper import GroupKeeper
 from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.forecast.clock import EventLoop
-from meshswarm.forecast.hosts import Host
+from meshswarm.forecast.hosts import HEARTBEAT_MS, Host, Shape
 from meshswarm.forecast.ideal_agent import SimCalls, Verb
-from meshswarm.forecast.shape import HEARTBEAT_MS, Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.peers import Peer

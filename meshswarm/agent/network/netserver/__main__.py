@@ -9,7 +9,7 @@ import sys
 from importlib import import_module
 from pathlib import Path
 
-from meshswarm.agent.network.netserver import messages, server
+from meshswarm.agent.network.netserver import directory, server
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.formats import codec
 from meshswarm.network.served import Served
@@ -21,7 +21,7 @@ def main() -> None:
     if Directory(Path(data_dir)).running_release() is not None:
         # Its predecessor ends once the process id is printed, so load all that serving needs first.
         import_module("meshswarm.agent.network.netserver.resolver")
-        codec.decode(messages.encode_served(Served()), Served)
+        codec.decode(directory.encode_served(Served()), Served)
     if pid := os.fork():
         os.write(1, b"%d\n" % pid)
         os._exit(0)

@@ -13,12 +13,16 @@ from functools import partial
 from pathlib import Path
 
 from meshswarm.agent import host_claims
-from meshswarm.agent.network.netserver import messages, sockets, tcp, udp
-from meshswarm.agent.network.netserver.dialer import Dialer
-from meshswarm.agent.network.netserver.directory import Directory
-from meshswarm.agent.network.netserver.messages import Taken
+from meshswarm.agent.network.netserver import forwarding, sockets
+from meshswarm.agent.network.netserver.directory import (
+    Directory,
+    Taken,
+    encode_taken,
+    receive,
+    send,
+)
+from meshswarm.agent.network.netserver.forwarding import Dialer, Targets
 from meshswarm.agent.network.netserver.sockets import Acceptor, UdpReceiver
-from meshswarm.agent.network.netserver.targets import Targets
 from meshswarm.formats import codec
 from meshswarm.model.network import Protocol
 from meshswarm.network.served import Dialing, Forward, Served
@@ -47,9 +51,9 @@ class Ports:
         # Traffic must leave descriptors for the listeners, the resolver and the agent.
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self._dialer = Dialer()
-        self.flows = udp.Flows(min(udp.MAX_FLOWS, descriptors // 8), self._dialer)
-        limit = min(tcp.MAX_CONNECTIONS, descriptors // 4)
-        self._connections = tcp.Connections(group, limit, self._dialer)
+        self.flows = forwarding.Flows(min(forwarding.MAX_FLOWS, descriptors // 8), self._dialer)
+        limit = min(forwarding.MAX_CONNECTIONS, descriptors // 4)
+        self._connections = forwarding.Connections(group, limit, self._dialer)
         self._group = group
         self._dns_port = dns_port
         self._resolver = resolver
@@ -186,12 +190,12 @@ async def _answer(ports: Ports, connection: socket.socket) -> bool:
         connection.setblocking(False)
         try:
             async with asyncio.timeout(REQUEST_S):
-                request = await messages.receive(connection)
+                request = await receive(connection)
                 if len(request) >= codec.LARGE_BYTES:
                     ports.change(await asyncio.to_thread(codec.decode, request, Served))
                 elif request:
                     ports.change(codec.decode(request, Served))
-                await messages.send(connection, messages.encode_taken(await ports.listen()))
+                await send(connection, encode_taken(await ports.listen()))
         except (OSError, codec.Undecodable) as error:
             log.warning("a request of the agent failed: %r", error)
             return False

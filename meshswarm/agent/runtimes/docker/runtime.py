@@ -22,32 +22,33 @@ from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.filled_placeholders import filled
 from meshswarm.agent.runtimes import port_pipe
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.agent.runtimes.docker.cleanup import Sweeper
-from meshswarm.agent.runtimes.docker.containers import hooks, limits, pipes, resolv_conf, time_zone
+from meshswarm.agent.runtimes.docker.background import Background, Sweeper
+from meshswarm.agent.runtimes.docker.containers import hooks, host_files, limits, pipes
 from meshswarm.agent.runtimes.docker.containers import options as container_options
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
-from meshswarm.agent.runtimes.docker.containers.attached import AttachedTasks
-from meshswarm.agent.runtimes.docker.containers.hook_progress import HookProgress
-from meshswarm.agent.runtimes.docker.containers.launches import Launches
-from meshswarm.agent.runtimes.docker.containers.one_off import OneOffs
+from meshswarm.agent.runtimes.docker.containers.hooks import HookProgress, Launches
+from meshswarm.agent.runtimes.docker.containers.limits import Trials
+from meshswarm.agent.runtimes.docker.containers.one_off import AttachedTasks, OneOffs
 from meshswarm.agent.runtimes.docker.containers.options import PRE_START
 from meshswarm.agent.runtimes.docker.containers.output import Output
 from meshswarm.agent.runtimes.docker.containers.pre_start import PreStart
 from meshswarm.agent.runtimes.docker.containers.pre_start_spec import Step, spec_of, steps_of
 from meshswarm.agent.runtimes.docker.containers.start_interval import EarlyChecks
 from meshswarm.agent.runtimes.docker.containers.start_permits import StartPermits, finds_revived
-from meshswarm.agent.runtimes.docker.containers.trials import Trials
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.cli_settings import proxies_for
 from meshswarm.agent.runtimes.docker.engine.errors import about_source
-from meshswarm.agent.runtimes.docker.images.pinned import PinnedImages, with_image
-from meshswarm.agent.runtimes.docker.images.shared_pulls import Images, Report
+from meshswarm.agent.runtimes.docker.images.shared_pulls import (
+    Images,
+    PinnedImages,
+    Report,
+    with_image,
+)
 from meshswarm.agent.runtimes.docker.networks import Networks
 from meshswarm.agent.runtimes.docker.volumes.content import Seeds
 from meshswarm.agent.runtimes.docker.volumes.task_volumes import Volumes
 from meshswarm.agent.runtimes.docker.watch import Watch
-from meshswarm.agent.runtimes.docker_background import Background
 from meshswarm.agent.runtimes.interface import Board, Executed, LogLine, Pipe, RuntimeFailure, Stats
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, ServiceId, TaskId
@@ -306,10 +307,10 @@ class DockerRuntime:
             unknown = container_options.unknown_to(traits.api_version, assignment.spec.options)
             warnings = (*made.warnings, *unknown, *limits.without_effect(assignment.spec, traits))
             directory = self._files.of(self.kind, task.id)
-            warnings += resolv_conf.if_missing(assignment.spec, traits, directory)
+            warnings += host_files.if_missing(assignment.spec, traits, directory)
             for warning in warnings:
                 log.warning("task=%s engine says: %s", task.name, warning)
-            is_walled = resolv_conf.is_walled(assignment.spec, traits)
+            is_walled = host_files.is_walled(assignment.spec, traits)
             return evolve(descriptions.created(assignment, made.id, warnings), is_walled=is_walled)
         found = await self._looks.run(self._engine.inspect, task.name)
         labels = container_spec.labels_of(assignment, self._cluster_id, self._node_id)
@@ -327,14 +328,14 @@ class DockerRuntime:
         await self._images.get_mounted(assignment.spec, self._report(assignment))
         self.early.want(task.id, assignment.spec, traits)
         labels = container_spec.labels_of(assignment, self._cluster_id, self._node_id)
-        if resolv_conf.is_walled(assignment.spec, traits):
+        if host_files.is_walled(assignment.spec, traits):
             labels[container_spec.WALLED_LABEL] = "true"
         config = await self._config_of(assignment, labels)
         host = config["HostConfig"]
         permit = await self._permits.devices(task.id, str(assignment.spec.image))
         host["Devices"] = [*host.get("Devices", ()), *permit]
         if permit:  # otherwise the engine does not see the node's files
-            resolv_conf.add(host, assignment.spec, traits, self._files.of(self.kind, task.id))
+            host_files.add(host, assignment.spec, traits, self._files.of(self.kind, task.id))
         if assignment.volume_group and self.adjust is not None:
             await self.adjust(assignment, config)
         return config
@@ -342,7 +343,7 @@ class DockerRuntime:
     async def _config_of(self, assignment: Assignment, labels: Mapping[str, str]) -> Json:
         traits = await self._change(self._engine.traits)
         return container_spec.config_of(
-            await time_zone.provided(assignment, traits, self._files, self._permits),
+            await host_files.provided(assignment, traits, self._files, self._permits),
             labels,
             traits=traits,
             proxies=proxies_for(self._host),

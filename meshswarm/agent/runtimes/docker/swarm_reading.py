@@ -5,9 +5,8 @@ from typing import Any
 from attrs import frozen
 from docker import errors
 
-from meshswarm.agent.runtimes.docker.engine.address import default_address
-from meshswarm.agent.runtimes.docker.engine.clients import clients_of
-from meshswarm.agent.runtimes.docker.engine.connection import cause_of
+from meshswarm.agent.runtimes.docker.engine.cli_settings import default_address
+from meshswarm.agent.runtimes.docker.engine.connection import cause_of, clients_of
 from meshswarm.errors import Unavailable
 
 ANSWER_S = 60.0

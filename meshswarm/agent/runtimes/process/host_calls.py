@@ -5,9 +5,12 @@ A process is only signalled by its mark (id and start time), never by its id alo
 """
 
 import contextlib
+import errno
 import logging
 import os
+import random
 import signal
+import socket
 import threading
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -15,18 +18,20 @@ from pathlib import Path
 
 from attrs import evolve, frozen
 
+from meshswarm.agent import host_claims
 from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.filled_placeholders import filled
+from meshswarm.agent.network.netserver import sockets
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.interface import STREAMS, RuntimeFailure, Stats
-from meshswarm.agent.runtimes.process import cgroup, exit_records, launch_spec
+from meshswarm.agent.runtimes.process import cgroup, launch_spec
 from meshswarm.agent.runtimes.process.fork_client import Spawner
-from meshswarm.agent.runtimes.process.free_ports import FreePorts
 from meshswarm.agent.runtimes.process.launch_spec import Launch
-from meshswarm.agent.runtimes.process.task_dir import Record, TaskDir
+from meshswarm.agent.runtimes.process.task_dir import Record, TaskDir, exit_of, held_of, settled
 from meshswarm.agent.saved.state_keys import StateKeys
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, TaskId
+from meshswarm.model.network import Protocol
 from meshswarm.model.pipe import PipeRequest
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import RuntimeKind, TaskSpec
@@ -114,7 +119,7 @@ class ProcessHost:
                 )
                 task_dir.create(record, self._keys)
                 self._records[assignment.task.id] = record
-        return exit_records.held_of(task_dir, task_dir.life(), self.record(assignment.task.id))
+        return held_of(task_dir, task_dir.life(), self.record(assignment.task.id))
 
     def start(self, task_id: TaskId) -> ProcessState:
         """Start the command, unless it was started before. Return once it is executed or could not
@@ -132,8 +137,8 @@ class ProcessHost:
     def look(self, task_id: TaskId) -> ProcessState:
         """Find out whether a task runs, or how it ended."""
         task_dir, record = self.dir(task_id), self.record(task_id)
-        life = exit_records.settled(task_dir)
-        held = exit_records.held_of(task_dir, life, record)
+        life = settled(task_dir)
+        held = held_of(task_dir, life, record)
         if life.boot_id is None:
             return ProcessState(held)
         if life.keeper is not None and life.boot_id == procfs.boot_id() and life.keeper.is_alive:
@@ -165,8 +170,8 @@ class ProcessHost:
         life = task_dir.life()
         record = self.record(task_id)
         spec = record.assignment.spec if record else TaskSpec()
-        held = exit_records.held_of(task_dir, life, record)
-        ended = exit_records.exit_of(life, task_dir.cgroups(), spec)
+        held = held_of(task_dir, life, record)
+        ended = exit_of(life, task_dir.cgroups(), spec)
         return evolve(held, state=HeldState.EXITED, exit=ended)
 
     def stop(self, task_id: TaskId, *, kill: bool) -> None:
@@ -307,3 +312,73 @@ def disk_failures(reason: Reason) -> Iterator[None]:
         yield
     except OSError as error:
         raise RuntimeFailure(reason, f"cannot use its directory: {error}") from error
+
+
+# --- free ports -----------------------------------------------------------------------------------
+# Choose the ports for a plain process's `port_variables`.
+#
+# Time passes between the choice and the moment when the process listens. So the ports come from a
+# range that Linux does not use for outgoing connections, and each is claimed against the other
+# nodes of this host.
+
+PORTS = range(61_000, 65_536)
+"""The ports above the default of `net.ipv4.ip_local_port_range`."""
+
+
+class FreePorts:
+    """The claims of one node's tasks. Threads may call it for different tasks at once."""
+
+    def __init__(self) -> None:
+        self._claims: dict[TaskId, contextlib.ExitStack] = {}
+
+    def choose(self, task_id: TaskId, spec: TaskSpec) -> Mapping[int, int]:
+        """Return a free port for each target that has a variable, unless `mode: host` fixes it."""
+        self.release(task_id)
+        fixed = {port.target for port in spec.ports if spec.host_port(port)}
+        targets = sorted(set(spec.port_variables.values()) - fixed)
+        if not targets:
+            return {}
+        with contextlib.ExitStack() as claims:
+            chosen = {target: _claim_any(claims) for target in targets}
+            self._claims[task_id] = claims.pop_all()
+        return chosen
+
+    def release(self, task_id: TaskId) -> None:
+        """Give up the claims of a task."""
+        if claims := self._claims.pop(task_id, None):
+            claims.close()
+
+    def close(self) -> None:
+        """Give up all claims."""
+        for task_id in list(self._claims):
+            self.release(task_id)
+
+
+def _claim_any(claims: contextlib.ExitStack) -> int:
+    first = random.randrange(len(PORTS))
+    for offset in range(len(PORTS)):
+        port = PORTS[first - offset]
+        try:
+            if claim := host_claims.hold(f"free port {port}"):
+                claims.enter_context(claim)
+                if _is_free(port):
+                    return port
+                claim.close()
+        except OSError as error:
+            message = f"cannot find a free port: {error.strerror}"
+            raise RuntimeFailure(Reason.START_FAILED, message) from error
+    message = f"all ports from {PORTS[0]} to {PORTS[-1]} are taken on this node"
+    raise RuntimeFailure(Reason.PORT_IN_USE, f"{message}: `ss -tuanp` there shows by what")
+
+
+def _is_free(port: int) -> bool:
+    try:
+        for protocol in (Protocol.TCP, Protocol.UDP):
+            sockets.listen(port, protocol).close()
+        with socket.socket() as trial:  # fails while connections of an ended task linger
+            trial.bind(("", port))
+    except OSError as error:
+        if error.errno != errno.EADDRINUSE:
+            raise
+        return False
+    return True

@@ -27,10 +27,10 @@ from meshswarm.agent.probes.verdicts import address_of
 from meshswarm.agent.runtimes import port_pipe, procfs
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Board, Executed, LogLine, Pipe, RuntimeFailure, Stats
-from meshswarm.agent.runtimes.process import host_calls, log_times, pipes
+from meshswarm.agent.runtimes.process import host_calls, pipes
 from meshswarm.agent.runtimes.process.fork_client import allow_many_descriptors
 from meshswarm.agent.runtimes.process.host_calls import ProcessHost, ProcessOwner, ProcessState
-from meshswarm.agent.runtimes.process.output import LogTender, TaskOutput
+from meshswarm.agent.runtimes.process.output import INTERVAL_S, LogTender, TaskOutput
 from meshswarm.agent.runtimes.subprocesses import run_command
 from meshswarm.agent.saved.state_keys import StateKeys
 from meshswarm.agent.task_record import Held, HeldState
@@ -258,7 +258,7 @@ class ProcessRuntime:
         loop from getting the interpreter."""
         thread = Calls("process logs", 1)
         while True:
-            await asyncio.sleep(log_times.INTERVAL_S)
+            await asyncio.sleep(INTERVAL_S)
             # An empty round still drops the forgotten tasks.
             for some in list(_slices(list(self._pidfds))) or [()]:
                 await thread.run(self._logs.tend, some)

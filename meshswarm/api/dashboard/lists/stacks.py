@@ -7,8 +7,8 @@ import yaml
 from attrs import evolve
 
 from meshswarm.actions.checks.effect import effect_of
-from meshswarm.actions.stacks.addresses import addresses_of
-from meshswarm.actions.stacks.revision_changes import differences
+from meshswarm.actions.stacks.changes import differences
+from meshswarm.actions.stacks.report import addresses_of
 from meshswarm.actions.stacks.spec_changes import is_confidential
 from meshswarm.api.dashboard.buttons import Button, about_data
 from meshswarm.api.dashboard.lists.git import git_sections
@@ -38,8 +38,8 @@ from meshswarm.api.dashboard.models.words import (
     service_link,
     stack_link,
 )
-from meshswarm.formats.plain_text import plain_line
 from meshswarm.formats.text_codes import without_output
+from meshswarm.formats.wording import plain_line
 from meshswarm.model.access import AccessRole
 from meshswarm.model.git import SHORT_COMMIT
 from meshswarm.model.job import Job

@@ -8,7 +8,7 @@ from meshswarm.api.dashboard.models import problems
 from meshswarm.api.dashboard.models.problems import about_problem
 from meshswarm.api.dashboard.models.words import Age, Sentence, Stress, in_words
 from meshswarm.features.backup.decide.orders import never_saved
-from meshswarm.reports.explain.standby_losses import (
+from meshswarm.reports.explain.standby import (
     LOSS_ALERT_MS,
 )
 from meshswarm.reports.problems.codes import ADVICE, Code
@@ -19,7 +19,7 @@ from meshswarm.reports.verdict import COSTS_DATA, Verdict, Verdicts
 from meshswarm.reports.wording import Tone
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import groups_by_volume
-from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.view import View
 
 DATA_PAGE = problems.DATA_PAGE

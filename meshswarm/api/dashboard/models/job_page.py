@@ -4,14 +4,13 @@ from collections.abc import Iterator, Sequence
 
 from attrs import frozen
 
-from meshswarm.api.dashboard.buttons import Button
+from meshswarm.api.dashboard.buttons import Button, idle_job_buttons, job_buttons
 from meshswarm.api.dashboard.models.hosts import about_quorum
 from meshswarm.api.dashboard.models.problems import about_folds
 from meshswarm.api.dashboard.models.service_page import Fact
 from meshswarm.api.dashboard.models.services import ServiceState, image_of
 from meshswarm.api.dashboard.models.survey import Scene
 from meshswarm.api.dashboard.models.words import Sentence, next_run
-from meshswarm.api.dashboard.state_buttons import idle_job_buttons, job_buttons
 from meshswarm.model.job import Job, Run
 from meshswarm.reports.problems.folding import folded
 from meshswarm.reports.wording import Tone

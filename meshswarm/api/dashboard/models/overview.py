@@ -6,8 +6,8 @@ from urllib.parse import urlencode
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.stacks.addresses import service_addresses
-from meshswarm.api.dashboard.buttons import Button
+from meshswarm.actions.stacks.report import service_addresses
+from meshswarm.api.dashboard.buttons import Button, idle_job_buttons, job_buttons
 from meshswarm.api.dashboard.lists.page import Row, Section
 from meshswarm.api.dashboard.lists.routes import address_links
 from meshswarm.api.dashboard.models.data import (
@@ -35,7 +35,6 @@ from meshswarm.api.dashboard.models.words import (
     listed,
     service_link,
 )
-from meshswarm.api.dashboard.state_buttons import idle_job_buttons, job_buttons
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.job import Job
 from meshswarm.model.task import Reason

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from attrs import evolve
 
-from meshswarm.api.dashboard.models.outage import about_ways
+from meshswarm.api.dashboard.buttons import Button
 from meshswarm.api.dashboard.models.words import (
     Link,
     Sentence,
@@ -16,11 +16,13 @@ from meshswarm.api.dashboard.models.words import (
     service_link,
     stack_link,
 )
-from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.wording import plain_line
+from meshswarm.reports.explain.ways_out import Outage
 from meshswarm.reports.problems.codes import ERROR, Code
 from meshswarm.reports.problems.folding import Fold
-from meshswarm.reports.problems.problem import Problem
+from meshswarm.reports.problems.problem import Problem, Remedy
 from meshswarm.reports.wording import Tone
+from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
 DATA_PAGE = "/ui/volumes"
@@ -114,3 +116,34 @@ def _lines(view: View, folds: Sequence[Fold]) -> Iterator[Sentence]:
             yield Sentence(Tone.OK, (), f"It has hit {counted(more, 'more app')}.", is_effect=True)
     if more := len(folds[MAX_ON_TOP:]):
         yield Sentence(Tone.OK, (), f"`meshswarm doctor` lists {counted(more, 'more problem')}.")
+
+
+# --- outage ---------------------------------------------------------------------------------------
+# Show the ways out of an outage, as sentences and buttons.
+
+
+def about_ways(ways: Sequence[Remedy]) -> Iterator[Sentence]:
+    """Yield a numbered sentence for each way out."""
+    for number, way in enumerate(ways, 1):
+        command = way.command and f"`{way.command}`"
+        yield Sentence(Tone.OK, (f"{number}. {as_sentence(way.text)}",), command)
+
+
+def way_buttons(view: View, outage: Outage, ways: Sequence[Remedy]) -> Iterator[Button]:
+    """Yield the buttons of the ways out. Each loses data, so each asks, and none is advised."""
+    stack = view.find_service(outage.service).spec.stack
+    for way in ways:
+        label = as_sentence(way.step).removesuffix(".")
+        question = f"{label}? {as_sentence(way.harm)}"
+        if way.kind == "standby":
+            verb, fields = "volume-takeover", {"volume": way.subject}
+        elif way.kind == "failback":
+            verb, fields = "volume-failback", {"volume": way.subject}
+        elif way.kind == "backup":
+            verb, fields = "backup-restore", {"service": way.subject}
+        elif way.kind == "empty" and not any(" " in name for name in outage.data):
+            verb, label, question = "volume-forget", "Start without its data", ""
+            fields = {"volumes": " ".join(outage.data), "node": name_of(view, outage.node_id)}
+        else:
+            continue
+        yield Button(verb=verb, label=label, fields=fields, stack=stack, question=question)

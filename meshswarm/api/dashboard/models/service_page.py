@@ -6,11 +6,10 @@ from attrs import evolve, frozen
 
 from meshswarm.actions.checks.effect import written_together
 from meshswarm.actions.checks.git import notes_by_hand
-from meshswarm.api.dashboard.buttons import Button, scale_button, service_button
+from meshswarm.api.dashboard.buttons import Button, job_buttons, scale_button, service_button
 from meshswarm.api.dashboard.models.hosts import about_quorum
-from meshswarm.api.dashboard.models.outage import way_buttons
 from meshswarm.api.dashboard.models.overview import predicate
-from meshswarm.api.dashboard.models.problems import about_folds, about_problem
+from meshswarm.api.dashboard.models.problems import about_folds, about_problem, way_buttons
 from meshswarm.api.dashboard.models.services import (
     COMPLETED,
     ServiceCondition,
@@ -26,11 +25,11 @@ from meshswarm.api.dashboard.models.usage import (
     LEAST_CORES,
     Curve,
     Series,
+    Week,
     cores_text,
     curve,
     spark,
 )
-from meshswarm.api.dashboard.models.week import Week
 from meshswarm.api.dashboard.models.words import (
     Part,
     Sentence,
@@ -39,7 +38,6 @@ from meshswarm.api.dashboard.models.words import (
     job_link,
     next_run,
 )
-from meshswarm.api.dashboard.state_buttons import job_buttons
 from meshswarm.control.rollouts.turns import key_of, policy_of, with_order
 from meshswarm.entry.services import goes_to_zero
 from meshswarm.formats.wording import size
@@ -50,10 +48,9 @@ from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Health, Reason, Task, TaskState
 from meshswarm.network.traffic_report import virtual_addresses
 from meshswarm.reports.event_history import Event
-from meshswarm.reports.explain.replicas import Replica, explanation
+from meshswarm.reports.explain.replicas import Replica, explanation, warnings_of
 from meshswarm.reports.explain.rollout import after_rejection
 from meshswarm.reports.explain.standby import copies_in_lines
-from meshswarm.reports.explain.warnings import warnings_of
 from meshswarm.reports.problems.folding import Fold
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.why import concerning, summary_of

@@ -11,12 +11,13 @@ from meshswarm.actions.checks.effect import effect_of
 from meshswarm.api.dashboard.buttons import (
     Button,
     about_data,
+    forget_button,
+    job_buttons,
     rollback_button,
     scale_button,
     service_button,
 )
 from meshswarm.api.dashboard.models.problems import WAITING, tone_of
-from meshswarm.api.dashboard.state_buttons import forget_button, job_buttons
 from meshswarm.control.rollouts.turns import with_order
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.volumes.host_volumes import volumes_of
@@ -26,8 +27,8 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, UpdateOrder
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Reason, Task, TaskState
-from meshswarm.reports.explain.outages import Outage, outage_of
 from meshswarm.reports.explain.replicas import Replica, replica_of
+from meshswarm.reports.explain.ways_out import Outage, outage_of
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.listing import problems_of
 from meshswarm.reports.problems.problem import Problem

@@ -23,12 +23,11 @@ from meshswarm.model.alert import Alert
 from meshswarm.model.node import Node
 from meshswarm.model.task import TaskState
 from meshswarm.reports.event_history import Event, node_past, service_past, task_past
-from meshswarm.reports.explain.standby_losses import switched
+from meshswarm.reports.explain.standby import switched
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.folding import Fold, folded
 from meshswarm.reports.problems.listing import problems_in
-from meshswarm.reports.problems.measures import Measures
-from meshswarm.reports.problems.problem import Problem
+from meshswarm.reports.problems.problem import Measures, Problem
 from meshswarm.reports.verdict import Verdicts
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.view import View

@@ -9,22 +9,20 @@ from attrs import evolve
 
 from meshswarm.actions.registries.pins import known_digest, pinned
 from meshswarm.api.docker.bodies import Json
-from meshswarm.api.docker.query import rpc_error
-from meshswarm.api.docker.specs.names import check_name, security_option
+from meshswarm.api.docker.endpoint import rpc_error
 from meshswarm.api.docker.specs.reading import Surroundings, our_spec
-from meshswarm.api.docker.specs.shape import PORT_WORDS, as_swarm_keeps
-from meshswarm.api.docker.specs.wording import reworded, wording_of
-from meshswarm.api.docker.specs.writing import docker_spec
+from meshswarm.api.docker.specs.shape import PORT_WORDS, as_swarm_keeps, check_name, security_option
+from meshswarm.api.docker.specs.writing import docker_spec, reworded, wording_of
 from meshswarm.api.docker.swarm_networks import swarm_networks, target_id
 from meshswarm.api.exchange import Unclassified, Unsupported
 from meshswarm.entry.services import attached, is_own_proxy, labels_of
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import Version
-from meshswarm.model.cron_labels import checked_cron_job, is_cron_job
 from meshswarm.model.docker_objects import PostedService
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import FileUse
 from meshswarm.model.image import familiar
+from meshswarm.model.job import checked_cron_job, is_cron_job
 from meshswarm.model.network import NetworkUse, Port
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.resources import DeviceRequest

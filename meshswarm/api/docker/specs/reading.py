@@ -6,16 +6,18 @@ from collections.abc import Iterator, Mapping
 from attrs import evolve, frozen
 
 from meshswarm.api.docker.bodies import Json
-from meshswarm.api.docker.ingress import is_ingress_removed, misleads_traefik
-from meshswarm.api.docker.specs import names
-from meshswarm.api.docker.specs.container_reading import container_task
-from meshswarm.api.docker.specs.findings import Findings
+from meshswarm.api.docker.specs import shape
+from meshswarm.api.docker.specs.container_reading import Findings, container_task
 from meshswarm.api.docker.specs.shape import SECOND, with_defaults
-from meshswarm.api.docker.swarm_networks import MODES, SwarmNetwork
+from meshswarm.api.docker.swarm_networks import (
+    MODES,
+    SwarmNetwork,
+    is_ingress_removed,
+    misleads_traefik,
+)
 from meshswarm.control.scheduling.filters import arch_of
 from meshswarm.model import placement_text
-from meshswarm.model.addresses import going_round
-from meshswarm.model.network import EndpointMode, NetworkUse, Port, Protocol
+from meshswarm.model.network import EndpointMode, NetworkUse, Port, Protocol, going_round
 from meshswarm.model.node import ARCHITECTURES
 from meshswarm.model.placement import Placement
 from meshswarm.model.resources import DeviceRequest, Resources
@@ -27,8 +29,8 @@ from meshswarm.model.service import (
     RuntimeKind,
     ServiceSpec,
     TaskSpec,
+    with_labels,
 )
-from meshswarm.model.service_labels import with_labels
 from meshswarm.store.view import View
 
 FREE_PORTS = range(30_000, 32_768)
@@ -60,10 +62,10 @@ def our_spec(kept: Json, around: Surroundings) -> tuple[ServiceSpec, Findings]:
     """Return our spec for one from `shape.as_swarm_keeps`, whose networks are named by id."""
     posted, found = with_defaults(kept), Findings()
     name, labels = posted["Name"], posted["Labels"]
-    stack = labels.get(names.STACK_LABEL)
+    stack = labels.get(shape.STACK_LABEL)
     is_in_stack = bool(stack) and name.startswith(f"{stack}_")
     if is_in_stack:
-        del labels[names.STACK_LABEL]
+        del labels[shape.STACK_LABEL]
     (key, counts), *others = posted["Mode"].items()
     if others:
         found.faults.append("Mode: must specify only one service mode")

@@ -1,10 +1,12 @@
 """Write our spec of a service as Docker's. What Docker has no field for is left out."""
 
 import base64
+import json
+from collections.abc import Iterator
+from typing import Any
 
-from meshswarm.api.docker.bodies import Json
-from meshswarm.api.docker.replies import nanoseconds
-from meshswarm.api.docker.specs import names
+from meshswarm.api.docker.bodies import Json, encoded, nanoseconds
+from meshswarm.api.docker.specs import shape
 from meshswarm.control.rollouts.turns import with_order
 from meshswarm.model.file import FileKind
 from meshswarm.model.network import Port
@@ -30,7 +32,7 @@ def docker_spec(view: View, spec: ServiceSpec) -> Json:
 
 def labels_of(spec: ServiceSpec) -> dict[str, str]:
     """Return the service's labels, with the one by which `docker stack` finds it."""
-    return {**spec.labels, names.STACK_LABEL: spec.stack} if spec.stack else dict(spec.labels)
+    return {**spec.labels, shape.STACK_LABEL: spec.stack} if spec.stack else dict(spec.labels)
 
 
 def port_config(port: Port) -> Json:
@@ -115,10 +117,10 @@ def _placement(task: TaskSpec) -> Json:
 
 def _networks(task: TaskSpec) -> list[Json]:
     if task.network_mode is not None:
-        return [{"Target": names.network_id(task.network_mode.value)}]
+        return [{"Target": shape.network_id(task.network_mode.value)}]
     return [
         _given(
-            Target=names.network_id(use.name),
+            Target=shape.network_id(use.name),
             Aliases=list(use.aliases),
             DriverOpts=use.endpoint.get("driver_opts"),
         )
@@ -139,13 +141,13 @@ def _container(view: View, task: TaskSpec) -> Json:
         Env=[*variables, *task.unset_variables],
         Dir=task.working_dir,
         User=task.user,
-        **{key: options.get(name) for key, name in names.SAME_OPTIONS.items()},
+        **{key: options.get(name) for key, name in shape.SAME_OPTIONS.items()},
         Privileges=_privileges(task),
         StopSignal=task.stop_signal,
         Mounts=[_mount(mount) for mount in task.mounts],
         Healthcheck=_healthcheck(task),
         Hosts=[f"{address} {name}" for name, _, address in hosts],
-        DNSConfig=_given(**{key: options.get(name) for key, name in names.DNS_OPTIONS.items()}),
+        DNSConfig=_given(**{key: options.get(name) for key, name in shape.DNS_OPTIONS.items()}),
         Secrets=_files(view, task, FileKind.SECRET),
         Configs=_files(view, task, FileKind.CONFIG),
         Ulimits=[
@@ -156,7 +158,7 @@ def _container(view: View, task: TaskSpec) -> Json:
 
 
 def _privileges(task: TaskSpec) -> Json:
-    given = dict(map(names.security_option, task.options.get("security_opt", ())))
+    given = dict(map(shape.security_option, task.options.get("security_opt", ())))
     parts = {key: given.get(f"label={key.lower()}") for key in ("User", "Role", "Type", "Level")}
     profile = given.get("seccomp", "")
     seccomp = {"Mode": "unconfined"} if profile == "unconfined" else {}
@@ -174,7 +176,7 @@ def _mount(mount: Mount) -> Json:
     is_bind = mount.kind is MountKind.BIND
     if mount.kind is MountKind.PROJECT:  # Docker's clients know no such type
         return _given(Type="volume", Target=mount.target, ReadOnly=True)
-    flags = {key: mount.recursive == word for key, word in names.RECURSIVE.items()}
+    flags = {key: mount.recursive == word for key, word in shape.RECURSIVE.items()}
     creates = is_bind and mount.create_host_path
     return _given(
         Type=mount.kind.value,
@@ -199,7 +201,7 @@ def _healthcheck(task: TaskSpec) -> Json:
         return {"Test": ["NONE"]} if task.healthcheck_disabled else {}
     times = {
         key: nanoseconds(getattr(check, f"{name}_s"))
-        for key, name in names.HEALTH_TIMES.items()
+        for key, name in shape.HEALTH_TIMES.items()
         if name not in check.inherited
     }
     retries = 0 if "retries" in check.inherited else check.retries
@@ -207,7 +209,7 @@ def _healthcheck(task: TaskSpec) -> Json:
 
 
 def _files(view: View, task: TaskSpec, kind: FileKind) -> list[Json]:
-    noun = names.FILE_NOUNS[kind]
+    noun = shape.FILE_NOUNS[kind]
     usual = 0o444 if task.runtime is RuntimeKind.DOCKER else 0o400
     return [
         {
@@ -217,9 +219,50 @@ def _files(view: View, task: TaskSpec, kind: FileKind) -> list[Json]:
                 "GID": str(use.gid or 0),
                 "Mode": usual if use.mode is None else use.mode,
             },
-            f"{noun}ID": names.file_id(view, kind, use.source),
+            f"{noun}ID": shape.file_id(view, kind, use.source),
             f"{noun}Name": use.source,
         }
         for use in task.files
         if use.kind is kind
     ]
+
+
+# --- wording --------------------------------------------------------------------------------------
+# Keep where a client's spec differs from the translation of ours, so that it gets its own back.
+#
+# The differences are fields that we lack, defaults that the client left out, and the order and
+# spelling of lists. Each holds only while our spec still has the value that it was noted for.
+
+
+def wording_of(posted: Json, translated: Json) -> str:
+    """Return the differences as JSON: `[[path, posted value, translated value], ...]`."""
+    return encoded(list(_differences([], posted, translated)))
+
+
+def reworded(translated: Json, wording: str) -> Json:
+    """Return the translated spec, or some of its top fields, in the client's wording."""
+    for path, posted, noted_for in json.loads(wording or "[]"):
+        if path[0] in translated:
+            translated = _replaced(translated, path, posted, noted_for)
+    return translated
+
+
+def _differences(path: list[str], posted: Any, translated: Any) -> Iterator[list[object]]:
+    if isinstance(posted, dict) and isinstance(translated, dict):
+        for key in sorted({*posted, *translated}):
+            yield from _differences([*path, key], posted.get(key), translated.get(key))
+    elif posted != translated:
+        yield [path, posted, translated]
+
+
+def _replaced(fields: Json, path: list[str], posted: object, noted_for: object) -> Json:
+    """Return a copy with the posted value. The original may be part of a row of the state."""
+    key, *rest = path
+    value = fields.get(key)
+    if rest and isinstance(value, dict):
+        return fields | {key: _replaced(value, rest, posted, noted_for)}
+    if rest or value != noted_for:
+        return fields
+    if posted is None:
+        return {name: field for name, field in fields.items() if name != key}
+    return fields | {key: posted}

@@ -1,17 +1,33 @@
 """List the alerts that fire now, and the commands that bring the stored ones up to date."""
 
-from collections.abc import Container
+from collections.abc import Container, Iterator
 
 from attrs import evolve
 
 from meshswarm.control.nodes.events import SHUT_DOWN
-from meshswarm.features.alerts.decide.conditions import troubles
-from meshswarm.features.alerts.decide.git import is_of_commit
-from meshswarm.model.alert import Alert, AlertKind
+from meshswarm.control.rollouts.turns import began_ms
+from meshswarm.control.services.slot_steps import slots_wanted
+from meshswarm.formats.text_codes import without_output
+from meshswarm.model.alert import Alert, AlertKind, alert_key
+from meshswarm.model.git import CLIENT_PREFIX, SyncOutcome
+from meshswarm.model.job import RunPhase
 from meshswarm.model.node import Node, NodeState
+from meshswarm.model.service import Service
+from meshswarm.model.stack_revision import RevisionOutcome
+from meshswarm.model.standby import CopyState
+from meshswarm.model.task import DesiredState, Task
+from meshswarm.reports.explain.slots import needs_nothing
 from meshswarm.reports.problems import listing
+from meshswarm.reports.problems.codes import Code
+from meshswarm.reports.problems.folding import causes_of
+from meshswarm.reports.problems.listing import problems_in
+from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.problems.services import DOWN_MS
-from meshswarm.store.lookups.backups import is_held
+from meshswarm.store.handlers.alerts import MAX_TEXT
+from meshswarm.store.lookups.backups import is_held, restores_under_way
+from meshswarm.store.lookups.git import is_followed
+from meshswarm.store.lookups.stack_revisions import last_succeeded, revisions_of
+from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.topics.alerts import ChangeAlerts
 from meshswarm.store.view import Table, View
 
@@ -120,3 +136,140 @@ def _continued(alert: Alert, stored: Alert | None, present: Container[str], now_
 def _state(alert: Alert | None) -> tuple[str, str, int] | None:
     """Return the parts of an alert whose change is worth a log entry."""
     return None if alert is None else (alert.occurrence, alert.cause, alert.held_until_ms)
+
+
+# --- conditions -----------------------------------------------------------------------------------
+# Turn problems into alerts, and say how long an alert outlasts its problem.
+#
+# An alert ends only once its subject works again, not as soon as a repair begins.
+
+CALM_MS = 60_000
+"""The least time that a task must run to end the alert of a crash loop."""
+
+_SILENCED = (Code.ROLLOUT_FAILED, Code.CRASH_LOOP, Code.SERVICE_DOWN, Code.JOB_FAILED)
+"""The problems that the alert of their cause replaces. The others need a person, or cost data."""
+
+
+def troubles(view: View, now_ms: int) -> Iterator[Alert]:
+    """Yield the stored alerts that last, and then the present ones, which replace them."""
+    problems = problems_in(view, now_ms)
+    by_key = {problem.key: problem for problem in problems}
+    yield from (alert for alert in view.alerts.values() if _lasts(view, alert, now_ms))
+    for problem in reversed(problems):  # the worst of a kind comes last
+        if (alert := _alert_of(view, problem, now_ms)) is not None:
+            causes = causes_of(problem, by_key) if problem.code in _SILENCED else ()
+            cause = next(filter(None, (_alert_of(view, x, now_ms) for x in causes)), None)
+            yield evolve(alert, cause=cause.key) if cause else alert
+
+
+def _alert_of(view: View, problem: Problem, now_ms: int) -> Alert | None:
+    """Return the problem's alert if it is due; else the stored one of its kind, if any."""
+    if (kind := problem.code.alert) is None:
+        return None
+    if not problem.is_due:
+        stored = view.alerts.get(alert_key(kind, problem.subject))
+        return stored if problem.is_trouble else None
+    return Alert(
+        kind=kind,
+        subject=problem.subject,
+        message=_message(problem),
+        since_ms=problem.since_ms or now_ms,
+        occurrence=problem.occurrence,
+        code=problem.code.label,
+    )
+
+
+def _message(problem: Problem) -> str:
+    """Return the text without the output of tasks, with the remedies if there is a choice."""
+    reason, *more = map(without_output, (problem.reason, *problem.more))
+    problem = evolve(problem, reason=reason, more=tuple(more))
+    message, joint = without_output(problem.text), ". You can "
+    for remedy in problem.remedies if len(problem.remedies) > 1 else ():
+        # A command that is cut off could do something else. Only `why` names the empty start.
+        if remedy.kind != "empty" and len(longer := f"{message}{joint}{remedy}") <= MAX_TEXT:
+            message, joint = longer, "; or "
+    return message
+
+
+def _lasts(view: View, alert: Alert, now_ms: int) -> bool:
+    """Return whether the alert's subject has yet to show that it works again."""
+    name = alert.subject
+    if (service := view.service_named(name)) and _service_lasts(view, alert.kind, service, now_ms):
+        return True
+    node, row, stack = (
+        view.node_named(name),
+        groups_by_volume(view).get(name),
+        view.git_stacks.get(name),
+    )
+    match alert.kind:
+        case AlertKind.NODE_LOST if node:
+            return node.state is not NodeState.READY
+        case AlertKind.DISK_LOW | AlertKind.VOLUME_POOL_LOW if node:
+            return node.state is NodeState.DOWN
+        case AlertKind.STANDBY_MISSING | AlertKind.STANDBY_BEHIND if row:
+            whole = sum(x.state is CopyState.WHOLE and not x.obstacle for x in row.standbys)
+            return whole < row.policy.copies and len(view.servers()) > 1
+        case AlertKind.DRILL_FAILED:
+            return any(
+                restore.is_drill and restore.title == name for restore in restores_under_way(view)
+            )
+        case AlertKind.COMMIT_FAILED if stack:
+            return stack.outcome.is_open
+        case AlertKind.COMMIT_WAITS if stack:
+            is_pending = stack.outcome is SyncOutcome.PENDING
+            return is_pending and is_followed(view, view.git_sources[stack.source])
+    return False
+
+
+def _service_lasts(view: View, kind: AlertKind, service: Service, now_ms: int) -> bool:
+    rollout, run = view.rollouts.get(service.id), view.runs.get(service.id)
+    match kind:
+        case AlertKind.SERVICE_DOWN:
+            return not all(needs_nothing(view, service, x) for x in slots_wanted(view, service))
+        case AlertKind.CRASH_LOOP:
+            return any(_is_young(task, now_ms) for task in view.tasks_of(service.id))
+        case AlertKind.ROLLOUT_FAILED if rollout:
+            return rollout.is_under_way
+        case AlertKind.JOB_FAILED if run:
+            return run.job_id is None and run.phase is not RunPhase.COMPLETE
+    return False
+
+
+def _is_young(task: Task, now_ms: int) -> bool:
+    since_ms = max(began_ms(task, now_ms), task.not_before_ms)
+    return task.desired <= DesiredState.RUNNING and now_ms - since_ms < CALM_MS
+
+
+# --- git ------------------------------------------------------------------------------------------
+# Find the alerts of services that a bad commit's alert replaces.
+
+_EFFECTS = (AlertKind.ROLLOUT_FAILED, AlertKind.CRASH_LOOP, AlertKind.JOB_FAILED)
+_UNPROVEN = (RevisionOutcome.DEPLOYING, RevisionOutcome.FAILED, RevisionOutcome.ROLLED_BACK)
+
+
+def is_of_commit(view: View, alert: Alert) -> bool:
+    """Return whether a commit has caused this failure, and has or will get its own alert.
+
+    The caller drops such an alert. To silence it only while `commit_failed` fires is not enough,
+    because the failure begins before that alert and can end after it.
+    """
+    service = view.service_named(alert.subject) if alert.kind in _EFFECTS else None
+    row = view.git_stacks.get(service.spec.stack or "") if service else None
+    if service is None or row is None or f"service {alert.subject}" in row.drift:
+        return False
+    rollout, revisions = view.rollouts.get(service.id), revisions_of(view, row.name)
+    has_worked = last_succeeded(revisions) is not None
+    if has_worked and rollout is not None and rollout.phase.goes_back and rollout.phase.is_paused:
+        return False  # the rollback has failed too
+    change = view.runs.get(service.id) or rollout
+    began_ms = change.started_at_ms if change else service.created_at_ms
+    for revision in reversed(revisions):
+        is_doubted = revision.by.startswith(CLIENT_PREFIX) and revision.outcome in _UNPROVEN
+        if is_doubted and revision.created_at_ms <= began_ms:
+            return True
+        # A rollout can turn back in the log entry that makes the next revision.
+        if not is_doubted and (
+            alert.kind is AlertKind.CRASH_LOOP or revision.created_at_ms < began_ms
+        ):
+            break
+    return False

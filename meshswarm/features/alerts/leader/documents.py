@@ -8,12 +8,10 @@ from datetime import UTC, datetime
 
 from attrs import evolve
 
-from meshswarm.formats.plain_text import plain_line
 from meshswarm.formats.text_codes import without_output
-from meshswarm.formats.wording import count
+from meshswarm.formats.wording import count, plain_line
 from meshswarm.ids import digest_id
-from meshswarm.model.alert import Alert, AlertChange, AlertKind, Notification
-from meshswarm.model.alert_target import Payload
+from meshswarm.model.alert import Alert, AlertChange, AlertKind, Notification, Payload
 from meshswarm.reports.problems.codes import Code
 
 MAX_LINES = 10

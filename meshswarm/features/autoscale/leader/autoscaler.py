@@ -7,15 +7,14 @@ since the decision. Without autoscaled services, this part sleeps.
 import asyncio
 import logging
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 
 from meshswarm.cluster.clients.rpc_handlers import USERS
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.errors import MeshswarmError, Unavailable
-from meshswarm.features.autoscale.decide.needs import History
+from meshswarm.features.autoscale.decide.needs import History, supply_of
 from meshswarm.features.autoscale.decide.rule import STATUS, ScalingDecision, Status, decide
-from meshswarm.features.autoscale.decide.supply import supply_of
-from meshswarm.features.autoscale.leader.source import FRESH_S, LOOK_S, MetricSource
 from meshswarm.formats import codec
 from meshswarm.ids import ServiceId
 from meshswarm.mesh.endpoint import Endpoint
@@ -25,7 +24,7 @@ from meshswarm.model.autoscale import Measures
 from meshswarm.model.service import Service
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.handlers.autoscale import scaling_of
-from meshswarm.store.topics.autoscale import StepReplicas
+from meshswarm.store.topics.pools import StepReplicas
 from meshswarm.store.view import Table, View
 
 log = logging.getLogger("meshswarm.autoscale")
@@ -170,3 +169,34 @@ class Autoscaler:
             await self._proposals.propose(command)
         except MeshswarmError as error:  # the next look decides anew
             log.info("no step service=%s: %s", command.service_id, error.message)
+
+
+# --- source ---------------------------------------------------------------------------------------
+# Define `MetricSource`, the interface of everything that measures the load of services.
+
+LOOK_S = 2.0
+"""The time between two measurements of an autoscaled service."""
+
+FRESH_S = 15.0
+"""How long a measure counts. A source that takes longer for its next answer has failed."""
+
+
+class MetricSource(ABC):
+    """Measures some metrics. Each source runs in a task of its own, and only on the leader."""
+
+    @abstractmethod
+    async def measure(
+        self, view: View, services: Sequence[Service]
+    ) -> Mapping[ServiceId, Measures]:
+        """Return what this source knows of these autoscaled services.
+
+        Services without a target for this source are left out. A measure that fails is a `Reading`
+        with `missing`, not an error.
+        """
+
+    async def wait(self) -> None:
+        """Return when the next measurement is due. A source with urgent news returns early."""
+        await asyncio.sleep(LOOK_S)
+
+    def forget(self) -> None:  # noqa: B027 -- most sources keep nothing
+        """Drop all that was kept: this manager no longer leads, or nothing is autoscaled."""

@@ -11,7 +11,7 @@ from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.entry.services import goes_to_zero, is_routed
 from meshswarm.entry.traffic import ANSWERING, COUNTS, METRICS, WAKE, NodeCounts, Tally
 from meshswarm.errors import MeshswarmError, Unavailable
-from meshswarm.features.autoscale.leader.source import LOOK_S, MetricSource
+from meshswarm.features.autoscale.leader.autoscaler import LOOK_S, MetricSource
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.mesh.endpoint import Endpoint

@@ -13,8 +13,7 @@ from attrs import evolve, frozen
 
 from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.volumes import host_folders
-from meshswarm.agent.volumes.data import VolumeData, translated
-from meshswarm.agent.volumes.dump_commands import BEFORE, run_in_task
+from meshswarm.agent.volumes.data import BEFORE, VolumeData, run_in_task, translated
 from meshswarm.errors import MeshswarmError, NotFound, Unavailable
 from meshswarm.features.backup.agent.archiving import Archiver
 from meshswarm.features.backup.repository import ARCHIVE_FILE, save_path, save_stream

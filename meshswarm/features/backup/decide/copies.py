@@ -24,8 +24,7 @@ from meshswarm.store.lookups.backups import (
     spec_named,
 )
 from meshswarm.store.lookups.standby import sorted_groups
-from meshswarm.store.lookups.volume_backups import is_lost
-from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.view import View
 
 BACKUP, SNAPSHOT, REPLACED, FILE = "backup", "snapshot", "replaced", "file"

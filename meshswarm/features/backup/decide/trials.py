@@ -7,7 +7,6 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.model.backup import DRILL, TRIAL, Opening, Restore, trial_name
-from meshswarm.model.dependency import Condition, Dependency
 from meshswarm.model.host_data import SPECIAL_FILES, is_of_host, is_within, path_of, paths_in
 from meshswarm.model.network import NetworkMode, NetworkUse
 from meshswarm.model.oom_scores import EXPENDABLE
@@ -17,7 +16,9 @@ from meshswarm.model.probe import Probes
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import (
     Comparison,
+    Condition,
     Constraint,
+    Dependency,
     HealthCheck,
     RestartCondition,
     RestartPolicy,

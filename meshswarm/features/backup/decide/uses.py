@@ -29,7 +29,7 @@ from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import VOLUME_NAME
 from meshswarm.store.lookups.backups import Data, data_in, data_name, part_for, spec_named
 from meshswarm.store.lookups.owners import Owners
-from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.view import View
 
 Paths = Mapping[str, tuple[str, ...]]

@@ -28,7 +28,7 @@ from meshswarm.model.backup import Backup, Part, PartKind
 from meshswarm.model.backup_messages import SAVE, UNLOCK, SaveOrder
 from meshswarm.store.lookups.backups import Data, find_plan, restores_under_way
 from meshswarm.store.lookups.images import irreplaceable
-from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.topics.backups import EndBackup, ForgetBackups, RecordPart
 from meshswarm.store.view_encoding import view_slices
 

@@ -7,8 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.backup.decide.daily import daily_snapshots
-from meshswarm.features.backup.decide.orders import next_backup_ms, next_drill_ms
+from meshswarm.features.backup.decide.orders import daily_snapshots, next_backup_ms, next_drill_ms
 from meshswarm.features.backup.decide.rehearsals import unused_snapshots
 from meshswarm.features.backup.decide.restores import plan_drills
 from meshswarm.features.backup.decide.wal import archived_groups
@@ -19,7 +18,7 @@ from meshswarm.features.backup.leader.shipping import keep_shipping
 from meshswarm.model.backup import RestorePhase
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.lookups.backups import backup_under_way, plan_of, restores_under_way
-from meshswarm.store.lookups.volume_backups import is_lost
+from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.topics.backups import BeginBackup, BeginRestores, CloseRestore
 from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
 from meshswarm.store.view import Table, View

@@ -4,23 +4,26 @@ import asyncio
 import logging
 from functools import partial
 
-from attrs import evolve
+from attrs import asdict, evolve
 
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.backup.decide.rehearsals import may_end, patience_of, stages_of, to_repeat
 from meshswarm.features.backup.decide.trials import (
     START_S,
     healthy_task,
+    revision_at,
     slot_in,
     tasks_of,
     trial_spec,
 )
 from meshswarm.features.backup.decide.wal import archived_groups
-from meshswarm.features.backup.leader.earlier_spec import remove_files, spec_for
+from meshswarm.features.backup.leader.saved_service import SavedService, saved_service
 from meshswarm.features.backup.leader.session import LONGEST_S, Session
 from meshswarm.features.backup.leader.shipping import ship
 from meshswarm.formats.wording import seconds
+from meshswarm.ids import Version
 from meshswarm.model.backup import (
+    TRIAL,
     Rehearsal,
     Restore,
     RestorePhase,
@@ -37,13 +40,20 @@ from meshswarm.model.backup_messages import (
     TaskCommand,
 )
 from meshswarm.model.databases import POSTGRES, database_of
+from meshswarm.model.file import FileKind, KeptFile
 from meshswarm.model.registry import images_needed
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.task import Health, Task, TaskState
-from meshswarm.store.commands import PutService, RemoveService
-from meshswarm.store.lookups.backups import spec_named
-from meshswarm.store.lookups.volume_backups import is_lost
-from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.commands import (
+    PutConfig,
+    PutSecret,
+    PutService,
+    RemoveConfig,
+    RemoveSecret,
+    RemoveService,
+)
+from meshswarm.store.lookups.backups import spec_named, time_of_copy
+from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.topics.backups import AdvanceRestore, MarkOpened
 from meshswarm.store.view import View
 
@@ -313,3 +323,61 @@ async def _clean(session: Session, row: Restore) -> None:
 async def _advance(session: Session, row: Restore, phase: RestorePhase, failure: str = "") -> None:
     command = AdvanceRestore(id=row.id, attempt=row.attempt, phase=phase, failure=failure)
     await session.propose(command)
+
+
+# --- earlier spec ---------------------------------------------------------------------------------
+# Find the spec with which a copy is opened: the image, configs and secrets of the copy's time.
+
+
+async def spec_for(session: Session, row: Restore, name: str) -> tuple[ServiceSpec, str]:
+    """Return the service's spec for an opening, and a remark if today's spec must be used."""
+    assert row.opening is not None, "other trials show that the present spec works"
+    view, why = session.view, "the cluster no longer has the release of that time"
+    at_ms = time_of_copy(view, row)
+    if spec := revision_at(view, name, at_ms):
+        return spec, ""
+    try:
+        saved = None if row.origin else await saved_service(session, row.backup, name)
+    except Unavailable:
+        raise
+    except MeshswarmError as error:
+        saved, why = None, f"the saved state cannot be read ({error.message})"
+    if saved and row.opening.stack in ("", saved.spec.stack or row.opening.stack):
+        images = (view.images.get(digest) for digest in saved.digests)
+        if all(image and not image.is_discarded for image in images):
+            return await _with_files(session, row, saved), ""
+        why = "the cluster no longer has the build of that time"
+    if (present := spec_named(view, name)) is None:
+        raise Conflict(f"{name} was removed, and {why}", hint="deploy it again, or use --to FILE")
+    return present, f"{why}, so the copy runs with today's image and secrets" if at_ms else ""
+
+
+async def _with_files(session: Session, row: Restore, saved: SavedService) -> ServiceSpec:
+    """Store the saved configs and secrets under names of the trial."""
+    task, encryption, uses = saved.spec.task, session.manager.encryption, []
+    for number, (use, (data, key_id)) in enumerate(zip(task.files, saved.contents, strict=True)):
+        name, labels = f"{trial_files(row)}{number}", {TRIAL: row.id}
+        if use.kind is FileKind.CONFIG:
+            await session.propose(PutConfig(name=name, data=data, labels=labels))
+        else:
+            old = KeptFile(
+                kind=use.kind,
+                name=use.source,
+                data=data,
+                key_id=key_id,
+                digest=b"",
+                version=use.version,
+            )
+            new = await encryption.seal(name, encryption.opened(old))
+            await session.propose(PutSecret(name=name, labels=labels, **asdict(new)))
+        uses.append(evolve(use, source=name, version=Version(0)))
+    return evolve(saved.spec, task=evolve(task, files=tuple(uses)))
+
+
+async def remove_files(session: Session, row: Restore) -> None:
+    """Remove the configs and secrets that were stored for the restore's trial."""
+    view = session.view
+    for rows, removal in ((view.configs, RemoveConfig), (view.secrets, RemoveSecret)):
+        own = [other for other in rows if other.startswith(trial_files(row))]
+        for name in (address for address in own if rows[address].labels.get(TRIAL) == row.id):
+            await session.propose(removal(name=name))

@@ -7,7 +7,7 @@ from pathlib import Path
 from attrs import Factory, frozen
 
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.features.backup.calls import ordered
+from meshswarm.features.backup.repository import ordered
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink

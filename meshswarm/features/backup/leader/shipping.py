@@ -10,8 +10,7 @@ from meshswarm.features.backup.leader.session import Session
 from meshswarm.model.backup_messages import SHIP, ShipOrder
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.store.lookups.backups import backup_under_way, find_plan
-from meshswarm.store.lookups.volume_backups import is_lost
-from meshswarm.store.lookups.volume_transfers import is_being_restored
+from meshswarm.store.lookups.volume_transfers import is_being_restored, is_lost
 from meshswarm.store.topics.backups import BeginBackup
 
 log = logging.getLogger("meshswarm.backups")

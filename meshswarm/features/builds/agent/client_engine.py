@@ -13,9 +13,8 @@ from docker import errors
 from docker.utils import parse_repository_tag
 from docker.utils.config import load_general_config
 
-from meshswarm.agent.runtimes.docker.engine.address import default_address
-from meshswarm.agent.runtimes.docker.engine.clients import clients_of
-from meshswarm.agent.runtimes.docker.engine.connection import cause_of
+from meshswarm.agent.runtimes.docker.engine.cli_settings import default_address
+from meshswarm.agent.runtimes.docker.engine.connection import cause_of, clients_of
 from meshswarm.errors import Invalid, MeshswarmError
 
 ENGINE_S = 60.0

@@ -20,8 +20,7 @@ from meshswarm.model.node import NodeDescription
 from meshswarm.model.node_condition import ConditionKind, NodeCondition
 lazy from meshswarm.agent.runtimes.docker.containers.spec import own_labels
 lazy from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
-lazy from meshswarm.features.disks.agent.engine_storage import EngineStorage
-lazy from meshswarm.features.disks.agent.inventory import Inventory
+lazy from meshswarm.features.disks.agent.inventory import EngineStorage, Inventory
 
 log = logging.getLogger(__name__)
 

@@ -11,9 +11,16 @@ from attrs import Factory, frozen
 
 from meshswarm.entry.labels import Balancer, Router, Tree
 from meshswarm.entry.routing import TO_HTTPS, Routed, Source, full_name, route
-from meshswarm.features.entry.agent import second_pass
-from meshswarm.features.entry.decide.traefik import AGENT_HOST, PING, PORTS, file_text, own_router
-from meshswarm.ids import ServiceId
+from meshswarm.features.entry.decide.traefik import (
+    AGENT_HOST,
+    HELD,
+    HELD_PORT,
+    PING,
+    PORTS,
+    file_text,
+    own_router,
+)
+from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.entry import ENTRY
 from meshswarm.network.endpoints import Standing, TaskEndpoint, chosen
 from meshswarm.network.routes import Routes
@@ -101,8 +108,8 @@ def document_of(
         routers = _routers(part, ready, is_patient=is_patient)
         groups = {"routers": routers, "middlewares": dict(part.middlewares), "services": services}
         for name in part.balancers.keys() & ready.keys():
-            url = "" if ready[name] else second_pass.hold_url(holds_url, entry.task_id, name)
-            more = second_pass.second_pass(name, part.balancers[name], entry, url)
+            url = "" if ready[name] else hold_url(holds_url, entry.task_id, name)
+            more = second_pass(name, part.balancers[name], entry, url)
             groups = {kind: group | more[kind] for kind, group in groups.items()}
         if filled := {name: group for name, group in groups.items() if group}:
             files[file_name(part.source)] = file_text({"http": filled})
@@ -119,7 +126,7 @@ def _readiness(
     ready = {}
     for part in parts:
         service, own = routes.services[part.source.id], tasks[part.source.id]
-        is_asleep = service.goes_to_zero and not second_pass.is_ready(own)
+        is_asleep = service.goes_to_zero and not is_ready(own)
         lacks_task = is_asleep or service.id in service.holds
         starting = [
             task for task in own if task.standing is Standing.STARTING and task.closed_ports
@@ -159,7 +166,7 @@ def router_of(name: str) -> tuple[ServiceId, str]:
 
 def _routers(part: Routed, ready: Mapping[str, bool], *, is_patient: bool) -> Tree:
     """Return the routers. `ready` is `Document.ready`."""
-    retry, routers = second_pass.PATIENT if is_patient else "retry", Tree()
+    retry, routers = PATIENT if is_patient else "retry", Tree()
     for router in part.routers:
         for scheme in router.schemes:
             name, options = (
@@ -169,7 +176,7 @@ def _routers(part: Routed, ready: Mapping[str, bool], *, is_patient: bool) -> Tr
             if ready.get(router.balancer, True):
                 routers[name] = options | {"middlewares": [*router.middlewares, retry]}
             else:
-                routers |= second_pass.by_size(name, options)
+                routers |= by_size(name, options)
     return routers
 
 
@@ -235,7 +242,7 @@ def _own_file(entry: TaskEndpoint, challenges_url: str) -> bytes:
         "routers": {"ping": own_router(f"Path(`{PING}`)", "ping@internal")},
         "middlewares": {
             "retry": _RETRY,
-            second_pass.PATIENT: second_pass.PATIENT_RETRY,
+            PATIENT: PATIENT_RETRY,
             TO_HTTPS: to_https,
         },
     }
@@ -243,3 +250,103 @@ def _own_file(entry: TaskEndpoint, challenges_url: str) -> bytes:
         http["routers"]["acme"] = own_router(f"PathPrefix(`{CHALLENGES}`)", "acme")
         http["services"] = {"acme": {"loadbalancer": {"servers": [{"url": challenges_url}]}}}
     return file_text({"http": http})
+
+
+# --- second pass ----------------------------------------------------------------------------------
+# Make the parts of Traefik's document through which requests wait for a task. Pure.
+#
+# A request keeps the document with which it began, so it never sees a task that starts later. After
+# it has waited (see `holds`), Traefik therefore sends it to its own entry point on loopback. There
+# it meets the newest document. The service's middlewares act on the first pass only.
+
+HOLD = "/hold/"
+
+ROUND_S, ROUNDS = 24.0, 5
+"""Traefik gives `forwardAuth` 30 s, so a request waits in several of these middlewares in turn."""
+
+HOLD_S = ROUND_S * ROUNDS
+"""How long a request waits for a task."""
+
+PATIENT = "patient-retry"
+PATIENT_RETRY = {"retry": {"attempts": "60", "initialinterval": "150ms"}}
+"""A task without a health check gets requests before it listens. This retries for about 12 s."""
+
+MAX_READ_BYTES = 99_999
+"""The largest body that Traefik keeps in memory while its request waits."""
+
+_IS_SMALL = f"HeaderRegexp(`Content-Length`, `^[1-9][0-9]{{0,{len(str(MAX_READ_BYTES)) - 1}}}$`)"
+
+_HEADER = "X-Meshswarm-Held"
+
+
+def is_ready(tasks: Iterable[TaskEndpoint]) -> bool:
+    """Return whether requests go straight to these tasks. They wait for one that still starts, and
+    avoid one that leaves."""
+    return any(endpoint.standing in (Standing.SERVING, Standing.SILENT) for endpoint in tasks)
+
+
+def by_size(name: str, router: Tree) -> Tree:
+    """Return the two routers that replace this one while the requests of its balancer wait.
+
+    Traefik notices that a client has left only after it has read the body. So it reads small bodies
+    before the wait, or it would carry out requests that their senders have given up and repeated.
+    """
+    held, rule = held_name(router["service"]), router["rule"]
+    own = router["middlewares"]
+    variants = {name: (f"!{_IS_SMALL}", held), f"small+{name}": (_IS_SMALL, f"{held}+small")}
+    return {
+        key: router | {"rule": f"({rule}) && {size}", "middlewares": [*own, wait], "service": held}
+        for key, (size, wait) in variants.items()
+    }
+
+
+def held_name(balancer: str) -> str:
+    """Return the name of the middleware and of the service that replace this balancer while its
+    requests wait. No label can have such a name."""
+    return f"held+{balancer}"
+
+
+def second_pass(
+    name: str, balancer: Balancer, entry: TaskEndpoint, hold_url: str
+) -> dict[str, Tree]:
+    """Return the routers, middlewares and services through which requests wait for a balancer.
+
+    Without `hold_url`, return only the way for the requests that have waited.
+    """
+    held, port = held_name(name), entry.host_ports.get(f"{HELD_PORT}/tcp", HELD_PORT)
+    rounds = {
+        f"{held}+{number}": {
+            "forwardauth": {"address": f"{hold_url}/{number}", "authrequestheaders": [_HEADER]}
+        }
+        for number in range(1, ROUNDS + 1)
+    }
+    scheme = "h2c" if balancer.scheme == "h2c" else "http"
+    router = {
+        "entrypoints": HELD,
+        "rule": f"Header(`{_HEADER}`, `{name}`)",
+        "middlewares": [f"{held}+unmark", PATIENT],
+        "service": name,
+    }
+    routers = {f"{HELD}-{name}": router}
+    unmark = {f"{held}+unmark": {"headers": {"customrequestheaders": {_HEADER: ""}}}}
+    if not hold_url:
+        return {"routers": routers, "middlewares": unmark, "services": {}}
+    first, *later = rounds
+    reading = {"forwardbody": "true", "maxbodysize": str(MAX_READ_BYTES)}
+    middlewares = {
+        held: {"chain": {"middlewares": [*rounds, f"{held}+mark"]}},
+        f"{held}+small": {"chain": {"middlewares": [f"{held}+read", *later, f"{held}+mark"]}},
+        f"{held}+read": {"forwardauth": rounds[first]["forwardauth"] | reading},
+        f"{held}+mark": {"headers": {"customrequestheaders": {_HEADER: name}}},
+    }
+    servers = [{"url": f"{scheme}://127.0.0.1:{port}"}]
+    return {
+        "routers": routers,
+        "middlewares": rounds | middlewares | unmark,
+        "services": {held: {"loadbalancer": {"passhostheader": "true", "servers": servers}}},
+    }
+
+
+def hold_url(agent_url: str, entry: TaskId, balancer: str) -> str:
+    """Return the URL at which the entry asks its agent about requests for the balancer."""
+    return f"{agent_url}{HOLD}{entry}/{balancer}"

@@ -18,11 +18,9 @@ from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.task_record import Held, HeldState, TaskRecord
 from meshswarm.entry.traffic import CLIENTS, COUNTS, WAKE, Counts, NodeCounts
 from meshswarm.errors import MeshswarmError, Unavailable
-from meshswarm.features.entry.agent.challenges import LOOPBACK, Challenges, own_address_for
 from meshswarm.features.entry.agent.document import certificates_file
-from meshswarm.features.entry.agent.holds import Holds
-from meshswarm.features.entry.agent.publisher import Publisher
-from meshswarm.features.entry.agent.traefik_task import TraefikTask
+from meshswarm.features.entry.agent.holds import LOOPBACK, Challenges, Holds, own_address_for
+from meshswarm.features.entry.agent.publisher import Publisher, TraefikTask
 from meshswarm.features.entry.decide.traefik import HELD, PORTS
 from meshswarm.formats import codec
 from meshswarm.ids import ServiceId, TaskId

@@ -24,7 +24,7 @@ from meshswarm import __version__
 from meshswarm.entry.rules import is_wildcard
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.entry.leader.dns_program import set_challenge
-from meshswarm.features.entry.leader.order_process import Order, Result
+from meshswarm.features.entry.leader.keeper import Order, Result
 from meshswarm.formats import codec
 from meshswarm.model.entry import DnsSettings
 

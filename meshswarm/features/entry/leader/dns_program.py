@@ -22,7 +22,7 @@ from meshswarm.features.entry.decide.dns import (
     owner_of,
 )
 from meshswarm.formats import codec
-from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.wording import plain_line
 from meshswarm.model.entry import DNS_PROVIDERS, DNS_TTL_S, DnsReport, DnsSettings, DomainRecords
 
 MAX_ERROR = 300

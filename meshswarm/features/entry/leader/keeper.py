@@ -8,16 +8,17 @@ task of the entry.
 
 import asyncio
 import logging
+import sys
 from collections.abc import Mapping
 
-from attrs import evolve
+from attrs import evolve, field, frozen
 
 from meshswarm.cluster.manager_node import ManagerNode
+from meshswarm.cluster.outbound.command import output_of
 from meshswarm.entry.labels import Router
 from meshswarm.entry.routing import names_of_others, route, sources_of, wanting_routers
 from meshswarm.errors import Corrupt, Denied, Invalid, MeshswarmError, Unavailable
 from meshswarm.features.entry.decide import orders
-from meshswarm.features.entry.leader.order_process import Order, Result, carry_out
 from meshswarm.formats import codec
 from meshswarm.ids import digest_id
 from meshswarm.mesh.endpoint import Endpoint
@@ -262,3 +263,50 @@ def _entry_tasks(view: View) -> list[Task]:
 def _serves(view: View, task: Task) -> bool:
     node = view.nodes.get(task.node_id) if task.node_id else None
     return standing_of(task, node) is Standing.SERVING
+
+
+# --- order process --------------------------------------------------------------------------------
+# Run `acme_program`. In its own process it costs a manager neither memory nor time.
+
+ORDER_S = 900.0
+"""How long an order may take, with its DNS commands."""
+
+CLEAN_UP_S = 2.0
+"""How long an interrupted order has to remove its DNS record."""
+
+
+@frozen(kw_only=True)
+class Order:
+    """The input of the program. Without a name and chains, it only makes an account's key."""
+
+    name: str = ""
+    settings: EntrySettings = EntrySettings()
+    uses_dns: bool = False
+    account_key: bytes = field(default=b"", repr=False)
+    dns_token: bytes = field(default=b"", repr=False)
+    chains: Mapping[str, str] = field(factory=dict, repr=False)
+    """Certificates by name. The program only asks the authority which of them to renew now."""
+
+
+@frozen(kw_only=True)
+class Result:
+    """The output of the program: a key with its thumbprint or chain, or else an error."""
+
+    key: bytes = field(default=b"", repr=False)
+    thumbprint: str = ""
+    chain: str = ""
+    not_before_ms: int = 0
+    not_after_ms: int = 0
+    error: str = ""
+    retry_at_ms: int = 0
+    to_renew: tuple[str, ...] = ()
+
+
+async def carry_out(order: Order) -> Result:
+    """Carry out an order. Every failure is a result."""
+    command = (sys.executable, "-P", "-m", "meshswarm.features.entry.leader.acme_program")
+    try:
+        output = await output_of(command, codec.encode(order), ORDER_S, CLEAN_UP_S)
+    except MeshswarmError as error:
+        return Result(error=f"the order failed: {error.message}")
+    return codec.decode(output, Result)

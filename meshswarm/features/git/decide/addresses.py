@@ -1,11 +1,19 @@
-"""Check the address of a repository and the name of a branch, before a program gets them."""
+"""Decide about git sources: their addresses and logins, and which polls are worth a log entry."""
 
 import re
 from urllib.parse import unquote
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.errors import Invalid
+from meshswarm.formats.text_codes import OF_STACK
+from meshswarm.model.git import MAX_TEXT, GitSource, Login, LoginChange, SyncOutcome
+from meshswarm.model.network import is_loopback
+from meshswarm.store.topics.git import Found, RecordPoll
+from meshswarm.store.view import View
+
+# --- addresses ------------------------------------------------------------------------------------
+# Check the address of a repository and the name of a branch, before a program gets them.
 
 PORTS = {"http": 80, "https": 443, "git": 9418, "ssh": 22}
 MAX_URL, MAX_BRANCH = 1000, 200
@@ -60,3 +68,93 @@ def check_branch(name: str) -> None:
             f"{name[:MAX_BRANCH]!r} is not a valid name of a branch",
             hint="`git branch --remotes` lists the branches",
         )
+
+
+# --- logins ---------------------------------------------------------------------------------------
+# Decide which parts of a login a source keeps, and which fit its URL.
+
+
+def is_same_server(one: Address, other: Address) -> bool:
+    """Return whether scheme, host and port are equal."""
+    return evolve(one, name=other.name) == other
+
+
+def changed_login(old: Login, before: Address, address: Address, change: LoginChange) -> Login:
+    """Return the login for `address`, without new SSH keys. Raises `Invalid`.
+
+    Only the deploy key follows a source to another server, since no server learns its private half.
+    """
+    _check(address, change)
+    if not is_same_server(before, address):
+        old = Login(private_key=old.private_key if address.scheme == "ssh" else b"")
+    token = change.token or old.token
+    if change.user and not token:
+        hint = "add --token-file; for SSH, write the user into the URL"
+        raise Invalid("--user needs a token", hint=hint)
+    return evolve(old, user=change.user or old.user, token=token, ca=change.ca or old.ca)
+
+
+def _check(address: Address, change: LoginChange) -> None:
+    scheme, hint = address.scheme, "use the repository's https:// URL"
+    if change.token and scheme == "http" and not is_loopback(address.host):
+        raise Invalid("over plain HTTP, others on the network could read the token", hint=hint)
+    if change.token and scheme not in ("http", "https"):
+        raise Invalid(f"the protocol {scheme} takes no token", hint=hint)
+    if change.ca and scheme != "https":
+        raise Invalid("--ca-file is only for HTTPS", hint=hint)
+    if change.host_key and scheme != "ssh":
+        raise Invalid("--host-key is only for SSH", hint="use a URL such as git@HOST:PATH")
+    if not (change.user + change.token).isprintable() or ":" in change.user:
+        raise Invalid("the token and the user must each be one line, the user without a colon")
+    if change.ca and b"-----BEGIN CERTIFICATE-----" not in change.ca:
+        raise Invalid("the file of --ca-file has no certificate in PEM format")
+
+
+# --- polls ----------------------------------------------------------------------------------------
+# Decide which results of polls are worth a log entry, and when failed work is repeated.
+
+MEND_AFTER_S = 5.0
+"""How long drift stays untouched, so that a command with several steps can end first."""
+
+DENIED_S = 60.0
+"""The least pause once a login has stopped working. Servers ban hosts that fail too often."""
+
+FIRST_RETRY_S, LAST_RETRY_S = 2.0, 300.0
+
+_NUMBERS = re.compile(r"[\d.]+")
+
+
+def is_same_reason(one: str, other: str) -> bool:
+    """Return whether two reasons differ at most in numbers, such as times and addresses."""
+    return _NUMBERS.sub("", one) == _NUMBERS.sub("", other)
+
+
+def result_of(source: GitSource, found: Found | None) -> RecordPoll:
+    """Return the command that records a poll. If a stack was not loaded, `trouble` says why."""
+    trouble = ""
+    if found is not None and found.unread:
+        name = found.unread[0]
+        trouble = (OF_STACK.format(name=name) + found.readings[name].reason)[:MAX_TEXT]
+        if source.is_read and (found.commit, found.unread) == (source.commit, source.unread):
+            found = None
+    return RecordPoll(
+        name=source.name, edition=source.edition, asked=source.asked, found=found, trouble=trouble
+    )
+
+
+def is_news(source: GitSource, poll: RecordPoll) -> bool:
+    """Return whether the poll has found a change, or somebody waits for its result."""
+    is_awaited = poll.asked > source.answered
+    return is_awaited or poll.found is not None or not is_same_reason(source.trouble, poll.trouble)
+
+
+def retry_after_s(failures: int) -> float:
+    """Return the pause after this many failures in a row."""
+    return min(LAST_RETRY_S, FIRST_RETRY_S * 2.0 ** min(failures - 1, 10))
+
+
+def is_behind_another(view: View, source: GitSource, stack: str) -> bool:
+    """Return whether a stack that the source lists before this one has yet to be deployed."""
+    names = [folder.stack for folder in source.spec.folders]
+    rows = filter(None, map(view.git_stacks.get, names[: names.index(stack)]))
+    return any(row.outcome is SyncOutcome.PENDING or row.name in source.unread for row in rows)

@@ -4,27 +4,37 @@ This works with git from version 2.30 on. Logins reach git and ssh only through 
 """
 
 import asyncio
+import hashlib
 import os
 import re
 import shutil
-from base64 import b64encode
-from collections.abc import AsyncIterator, Iterator
+from base64 import b64decode, b64encode
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from stat import S_IFDIR, S_IFLNK, S_IXUSR
+from typing import IO, NamedTuple
 
-from meshswarm.errors import Invalid, Unavailable
-from meshswarm.features.git.decide.addresses import check_branch, parsed
-from meshswarm.features.git.program import bounded, tree
-from meshswarm.features.git.program.bounded import Failed, explained, in_thread, require, run
-from meshswarm.features.git.program.failures import (
+lazy from cryptography.hazmat.primitives import serialization as forms
+lazy from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from meshswarm.errors import Denied, Invalid, Unavailable
+from meshswarm.features.git.decide.addresses import Address, check_branch, parsed
+from meshswarm.features.git.program import bounded
+from meshswarm.features.git.program.bounded import (
     REDIRECTED,
     SMALLER,
+    Failed,
+    explained,
     failure,
+    in_thread,
     no_branch,
     printable,
+    require,
+    run,
 )
-from meshswarm.formats.memory_files import in_memory
+from meshswarm.formats.linux_calls import in_memory
 from meshswarm.model.git import Commit, Login
 
 HEAD_S, FETCH_S, LOCAL_S = 20.0, 300.0, 120.0
@@ -113,16 +123,14 @@ class Clone:
 
     async def _write(self, commit_id: str, into: Path) -> None:
         listing = await self._local("ls-tree", "-rtlz", commit_id)
-        entries = await in_thread(partial(tree.entries_of, listing))
+        entries = await in_thread(partial(entries_of, listing))
         ids = await in_thread(
             lambda: b"".join(entry.id + b"\n" for entry in entries if entry.is_blob)
         )
         words = _git(self.folder, "cat-file", "--batch", "--buffer")
         await in_thread(partial(into.mkdir, parents=True))
         try:
-            await run(
-                words, _VARIABLES, LOCAL_S, given=ids, read=partial(tree.write, entries, into)
-            )
+            await run(words, _VARIABLES, LOCAL_S, given=ids, read=partial(write, entries, into))
         except BaseException:
             await in_thread(partial(_remove, into))
             raise
@@ -235,3 +243,168 @@ def _remove(path: Path) -> None:
         path.unlink(missing_ok=True)
     except IsADirectoryError:
         shutil.rmtree(path)
+
+
+# --- tree -----------------------------------------------------------------------------------------
+# Write the files of a commit from git's raw objects, so that no attribute or filter applies.
+
+MAX_FILES = 100_000
+MAX_BYTES = 1 << 30
+MAX_DEPTH, MAX_NAME_BYTES, MAX_PATH_BYTES = 64, 255, 2048
+PIECE_BYTES = 256 << 10
+
+SUBMODULE, LFS, CRYPT = b"(submodule)", b"(git-lfs)", b"(git-crypt)"
+"""The targets of the dangling links that stand for content which the commit does not have."""
+
+_GITLINK = 0o160000
+_RESERVED = (b"", b".", b"..", b".git", SUBMODULE, LFS, CRYPT)
+_POINTER = re.compile(rb"version \S+/spec/v1\r?\n(ext-.*\n)*oid sha256:\w{64}\r?\nsize \d+\s*")
+_DAMAGED = "an object of the commit is missing or damaged"
+
+
+class TreeEntry(NamedTuple):
+    """A file, link, folder or submodule of a commit."""
+
+    path: bytes
+    mode: int
+    id: bytes
+    size: int
+
+    @property
+    def is_blob(self) -> bool:
+        """Return whether git has content for the entry."""
+        return self.mode not in (S_IFDIR, _GITLINK)
+
+
+def entries_of(listing: bytes) -> list[TreeEntry]:
+    """Read the output of `git ls-tree -rtlz`. Raises `Invalid` for a tree that is odd or large."""
+    if listing.count(b"\0") > MAX_FILES:
+        raise Invalid(f"the commit has more than {MAX_FILES} files and folders", hint=SMALLER)
+    entries, modes = [], {b"": S_IFDIR}
+    for line in listing.split(b"\0")[:-1]:
+        facts, _, path = line.partition(b"\t")
+        mode, _, id_, size = facts.split()
+        if size == b"BAD":
+            raise Failed(_DAMAGED)
+        parent, _, name = path.rpartition(b"/")
+        if name.lower() in _RESERVED or path.startswith(b"/") or modes.get(parent) != S_IFDIR:
+            raise _refused(path, "is not allowed")
+        if path in modes:
+            raise _refused(path, "occurs twice")
+        if len(name) > MAX_NAME_BYTES or len(path) > MAX_PATH_BYTES or path.count(b"/") > MAX_DEPTH:
+            raise _refused(path, "is too long")
+        modes[path] = int(mode, 8)
+        entries.append(TreeEntry(path, modes[path], id_, 0 if size == b"-" else int(size)))
+    if sum(entry.size for entry in entries) > MAX_BYTES:
+        raise Invalid(f"the files of the commit have more than {MAX_BYTES >> 20} MiB", hint=SMALLER)
+    return entries
+
+
+def write(entries: Sequence[TreeEntry], into: Path, blobs: IO[bytes]) -> bytes:
+    """Fill an empty folder from the output of `git cat-file --batch`, and return the rest of it."""
+    folders = [into]
+    for entry in entries:
+        path = into / os.fsdecode(entry.path)
+        if entry.mode == S_IFDIR:
+            path.mkdir()
+            folders.append(path)
+            continue
+        if entry.is_blob:
+            _write_blob(entry, path, blobs)
+        else:
+            os.symlink(SUBMODULE, path)
+    for path in folders:
+        path.chmod(0o755)
+    return blobs.read(1)
+
+
+def _write_blob(entry: TreeEntry, path: Path, blobs: IO[bytes]) -> None:
+    if blobs.readline() != b"%s blob %d\n" % (entry.id, entry.size):
+        raise Failed(_DAMAGED)
+    first = blobs.read(min(entry.size, PIECE_BYTES))
+    digest = hashlib.new("sha1" if len(entry.id) == 40 else "sha256", usedforsecurity=False)
+    digest.update(b"blob %d\0%s" % (entry.size, first))
+    if entry.mode == S_IFLNK:
+        if not 0 < entry.size <= MAX_PATH_BYTES or b"\0" in first:
+            raise _refused(entry.path, "is a link without a valid target")
+        os.symlink(first, path)
+    elif entry.size < 1024 and _POINTER.fullmatch(first):
+        os.symlink(LFS, path)
+    elif first.startswith(b"\0GITCRYPT\0"):
+        os.symlink(CRYPT, path)
+        for piece in _pieces(blobs, entry.size - len(first)):
+            digest.update(piece)
+    else:
+        with path.open("xb") as file:
+            os.fchmod(file.fileno(), 0o755 if entry.mode & S_IXUSR else 0o644)
+            for piece in _pieces(blobs, entry.size - file.write(first)):
+                digest.update(piece)
+                file.write(piece)
+    if blobs.read(1) != b"\n" or digest.hexdigest().encode() != entry.id:
+        raise Failed(_DAMAGED)
+
+
+def _pieces(blobs: IO[bytes], left: int) -> Iterator[bytes]:
+    while piece := blobs.read(min(left, PIECE_BYTES)):
+        left -= len(piece)
+        yield piece
+
+
+def _refused(path: bytes, problem: str) -> Invalid:
+    name = printable(path.decode(errors="replace"))
+    return Invalid(f"the path {name} in the commit {problem}", hint="push a commit without it")
+
+
+# --- keys -----------------------------------------------------------------------------------------
+# Make the cluster's deploy key, and learn the keys of an SSH server.
+
+SCAN_S = 10
+
+
+def deploy_key(comment: str) -> tuple[bytes, str]:
+    """Return a new private Ed25519 key in OpenSSH's format, and its line for `authorized_keys`."""
+    key = Ed25519PrivateKey.generate()
+    private = key.private_bytes(
+        forms.Encoding.PEM, forms.PrivateFormat.OpenSSH, forms.NoEncryption()
+    )
+    public = key.public_key().public_bytes(forms.Encoding.OpenSSH, forms.PublicFormat.OpenSSH)
+    return private, f"{public.decode()} {printable(comment)}".strip()
+
+
+async def scan(address: Address) -> str:
+    """Return the keys that the server presents, as the text of a `known_hosts` file."""
+    work = f"read the SSH keys of {address.host}, port {address.port}"
+    words = ["ssh-keyscan", f"-T{SCAN_S}", "-ted25519,ecdsa,rsa", f"-p{address.port}", address.host]
+    try:
+        with explained(work):
+            lines = _lines((await run(words, {}, 2 * SCAN_S)).decode(errors="replace"))
+    except Failed:  # ssh-keyscan seldom gives a reason, and old versions succeed without a key
+        lines = []
+    if not lines:
+        raise Unavailable(
+            f"cannot {work}: no SSH server answers",
+            hint="check the URL, and that the managers can reach the server",
+        )
+    return "".join(f"{line}\n" for line in sorted(lines))
+
+
+def fingerprints(known_hosts: str) -> list[str]:
+    """Return the fingerprint of each key that `scan` has found, as `ssh-keygen -l` prints it."""
+    digests = (hashlib.sha256(b64decode(line.split()[2])).digest() for line in _lines(known_hosts))
+    return [f"SHA256:{b64encode(digest).decode().rstrip('=')}" for digest in digests]
+
+
+def pinned(known_hosts: str, fingerprint: str) -> str:
+    """Return only the line of the key with this fingerprint. Raises `Denied` if no key has it."""
+    lines = dict(zip(fingerprints(known_hosts), _lines(known_hosts), strict=True))
+    if line := lines.get(f"SHA256:{fingerprint.strip().removeprefix('SHA256:').rstrip('=')}"):
+        return f"{line}\n"
+    raise Denied(
+        f"the server has no SSH key with the fingerprint {printable(fingerprint)}",
+        details=[f"it presents {line}" for line in lines],
+        hint="compare the fingerprints with those that the server's operator publishes",
+    )
+
+
+def _lines(known_hosts: str) -> list[str]:
+    return [line for line in known_hosts.split("\n") if line.strip() and not line.startswith("#")]

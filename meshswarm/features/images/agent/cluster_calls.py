@@ -12,7 +12,7 @@ from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import whole_of
-from meshswarm.model.image_messages import DAMAGED, DUTIES, FIND, Duties, Location
+from meshswarm.model.image import DAMAGED, DUTIES, FIND, Duties, Location
 from meshswarm.store.topics.nodes import RecordNodeEvent
 
 log = logging.getLogger(__name__)

@@ -22,6 +22,7 @@ from meshswarm.features.images.agent.saved_archive import MAX_JSON_BYTES, SavedI
 from meshswarm.model.image import (
     MANIFEST_TYPE,
     OWN_REGISTRY,
+    PIECE_BYTES,
     Blob,
     Image,
     Manifest,
@@ -29,7 +30,6 @@ from meshswarm.model.image import (
     repository_of,
     short,
 )
-from meshswarm.model.image_messages import PIECE_BYTES
 from meshswarm.model.task import Reason
 
 

@@ -3,9 +3,8 @@
 import asyncio
 from collections.abc import AsyncIterator
 
-from meshswarm.agent.runtimes.docker.images.pinned import PinnedImages
 from meshswarm.agent.runtimes.docker.images.registries import Registries
-from meshswarm.agent.runtimes.docker.images.shared_pulls import Report
+from meshswarm.agent.runtimes.docker.images.shared_pulls import PinnedImages, Report
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import Unavailable
 from meshswarm.formats import codec

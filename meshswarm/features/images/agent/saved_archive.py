@@ -18,8 +18,7 @@ from typing import IO, Any, cast
 
 from meshswarm.agent.disk_space import SCRATCH_HINT, scratch_folder
 from meshswarm.errors import Conflict, Corrupt
-from meshswarm.model.image import Blob, Manifest
-from meshswarm.model.image_messages import PIECE_BYTES
+from meshswarm.model.image import PIECE_BYTES, Blob, Manifest
 
 MAX_JSON_BYTES = 16 << 20
 

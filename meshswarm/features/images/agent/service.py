@@ -2,44 +2,59 @@
 
 import asyncio
 import logging
+import os
 import platform
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 
 from attrs import evolve
 
 from meshswarm.agent.disk_space import DiskLow, DiskSpace
+from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.images.image_engine import EngineImage, ImageEngine
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.settings import AgentIdentity
 from meshswarm.errors import Conflict, Corrupt, Invalid, MeshswarmError, NotFound, Unavailable
-from meshswarm.features.images.agent.blob_cache import BlobCache
-from meshswarm.features.images.agent.blob_files import surplus
+from meshswarm.features.images.agent.blob_cache import BlobCache, surplus
 from meshswarm.features.images.agent.cluster_calls import ClusterCalls
 from meshswarm.features.images.agent.engine_store import EngineStore
-from meshswarm.features.images.agent.image_transfer import Transfer, disk_error
-from meshswarm.features.images.agent.image_transfers import Transfers
-from meshswarm.features.images.agent.pulled import PulledImages
+from meshswarm.features.images.agent.image_transfer import Transfer, Transfers, disk_error
 from meshswarm.features.images.agent.supply import Report, Supply, follow
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
-from meshswarm.model import image_messages as messages
-from meshswarm.model.image import DIGEST, Blob, Manifest, short
-from meshswarm.model.image_messages import Fetch, Inventory, ManifestRequest, Progress, Read
+from meshswarm.model.image import (
+    DIGEST,
+    EXPORT,
+    FETCH,
+    INVENTORY,
+    KEEP,
+    OFFER,
+    PUT,
+    READ,
+    TIDY,
+    Blob,
+    Fetch,
+    Inventory,
+    Manifest,
+    ManifestRequest,
+    Progress,
+    Read,
+    short,
+)
 from meshswarm.model.task import Reason
 from meshswarm.pacing.waiting import wait_at_most
+
+log = logging.getLogger(__name__)
 
 LOOKS_S = (0.002, 0.003, 0.005, *(0.02,) * 25)
 """The pauses after which a client's question looks for news of a transfer. Then it is answered."""
 
 MAX_OFFERS = 256
 """How many manifests of images from registries are remembered. Then the oldest is forgotten."""
-
-log = logging.getLogger(__name__)
 
 UPKEEP_S = 60.0
 """The longest time between two rounds."""
@@ -149,14 +164,14 @@ class ImageService:
 
     def serve(self, endpoint: Endpoint) -> None:
         """Register the methods. `features.images.access` says who may call them."""
-        serve_call(endpoint, messages.FETCH, self._fetch)
-        serve_call(endpoint, messages.PUT, self._put)
-        serve_call(endpoint, messages.EXPORT, self._export)
-        serve_call(endpoint, messages.OFFER, self._offer)
-        serve_call(endpoint, messages.TIDY, self._tidy)
-        serve_call(endpoint, messages.INVENTORY, self._inventory)
-        serve_call(endpoint, messages.KEEP, self._keep)
-        serve_stream(endpoint, messages.READ, self._read)
+        serve_call(endpoint, FETCH, self._fetch)
+        serve_call(endpoint, PUT, self._put)
+        serve_call(endpoint, EXPORT, self._export)
+        serve_call(endpoint, OFFER, self._offer)
+        serve_call(endpoint, TIDY, self._tidy)
+        serve_call(endpoint, INVENTORY, self._inventory)
+        serve_call(endpoint, KEEP, self._keep)
+        serve_stream(endpoint, READ, self._read)
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -374,3 +389,64 @@ class Archives:
             known = disk_error(error, self._node) if isinstance(error, OSError) else error
             reason = Reason.DISK_FULL if isinstance(known, DiskLow) else Reason.FILES_UNAVAILABLE
             raise RuntimeFailure(reason, known.message) from error
+
+
+# --- pulled ---------------------------------------------------------------------------------------
+# Remove the images that this node has pulled by digest, once the cluster has long not needed them.
+#
+# The file `HEX` has the name under which an image was pulled. Its time says when the image was last
+# needed. An image that has a tag is somebody else's too, so it stays.
+
+UNUSED_DAYS = 7
+"""How long an image stays after the last service, job or kept revision has stopped naming it."""
+
+
+class PulledImages:
+    """The images that this node has pulled into its engine. `folder` has a file for each."""
+
+    def __init__(self, engine: ImageEngine, cluster: ClusterCalls, folder: Path) -> None:
+        self._engine, self._cluster, self._folder = engine, cluster, folder
+        self._notes, self._removals = Calls("pulled images", 1), Calls("image expiry", 1)
+
+    async def note(self, name: str) -> None:
+        """Remember that this node pulls the image `REPOSITORY@DIGEST`."""
+
+        def write(digest: str) -> None:
+            self._folder.mkdir(parents=True, exist_ok=True)
+            (self._folder / digest.removeprefix("sha256:")).write_text(name)
+
+        if DIGEST.fullmatch(digest := name.partition("@")[2]):
+            try:
+                await self._notes.run(write, digest)
+            except OSError as error:  # the task needs the image all the same
+                log.warning("only `prune` will remove image=%s: %s", name, error)
+
+    async def expire(self) -> None:
+        """Ask a manager which images are needed, and remove those that have expired."""
+        files = await self._notes.run(lambda: list(self._folder.glob("?" * 64)))
+        if held := {f"sha256:{file.name}": file for file in files}:
+            unneeded = (await self._cluster.duties(list(held))).obsolete
+            await self._removals.run(self._expire, files, {held[digest] for digest in unneeded})
+
+    def _expire(self, files: Collection[Path], unneeded: Collection[Path]) -> None:
+        oldest_ns = time.time_ns() - UNUSED_DAYS * 86_400 * 10**9
+        for file in files:
+            if file not in unneeded:
+                os.utime(file)
+            elif file.stat().st_mtime_ns < oldest_ns:
+                try:
+                    self._remove(file)
+                except RuntimeFailure as failure:
+                    log.warning("cannot remove image=%s: %s", file.name, failure.message)
+
+    def _remove(self, file: Path) -> None:
+        name = file.read_text(errors="replace")
+        is_complete = name.endswith(file.name)  # a power cut may have emptied the file
+        found = self._engine.inspect(name) if is_complete else None
+        # A containerd store lists names with a digest among the tags.
+        if found is not None and all("@" in name for name in found.names):
+            if found.id in self._engine.used_ids():
+                return
+            log.info("removing the unused image=%s", name)
+            self._engine.untag(name)
+        file.unlink()

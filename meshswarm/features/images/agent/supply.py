@@ -8,13 +8,24 @@ from meshswarm.agent.disk_space import DiskLow
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.images.agent.cluster_calls import ClusterCalls
-from meshswarm.features.images.agent.download import SILENCE_S
 from meshswarm.features.images.agent.engine_store import EngineStore
-from meshswarm.features.images.agent.image_transfer import Transfer, disk_error
-from meshswarm.features.images.agent.image_transfers import Transfers
+from meshswarm.features.images.agent.image_transfer import (
+    SILENCE_S,
+    Transfer,
+    Transfers,
+    disk_error,
+)
 from meshswarm.formats import codec
-from meshswarm.model.image import Image, ImageName, Manifest, platform_of, repository_of
-from meshswarm.model.image_messages import OFFER, Location, ManifestRequest
+from meshswarm.model.image import (
+    OFFER,
+    Image,
+    ImageName,
+    Location,
+    Manifest,
+    ManifestRequest,
+    platform_of,
+    repository_of,
+)
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
 

@@ -6,8 +6,7 @@ from collections.abc import Callable, Sequence
 from attrs import Factory, define
 
 from meshswarm.errors import Unavailable
-from meshswarm.features.images.agent.blob_cache import STALL_S, BlobCache
-from meshswarm.features.images.agent.blob_files import PartialBlob
+from meshswarm.features.images.agent.blob_cache import STALL_S, BlobCache, PartialBlob
 from meshswarm.model.image import Manifest
 
 MAX_WAITING = 16

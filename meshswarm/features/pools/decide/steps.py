@@ -5,11 +5,16 @@ from collections.abc import Iterable, Mapping
 from attrs import evolve, frozen
 
 from meshswarm.control.nodes.liveness import ALWAYS_MS
-from meshswarm.features.pools.decide.capacity import Demand, FreeCapacity
-from meshswarm.features.pools.decide.down_hosts import down_in_pool, why_host_stays
-from meshswarm.features.pools.decide.draft import PROVIDER_FAILS, Draft
-from meshswarm.features.pools.decide.kept_nodes import why_node_stays
-from meshswarm.features.pools.decide.provider_answers import ProviderAnswer, named, take_answer
+from meshswarm.features.pools.decide.capacity import Demand, FreeCapacity, why_node_stays
+from meshswarm.features.pools.decide.provider_answers import (
+    PROVIDER_FAILS,
+    Draft,
+    ProviderAnswer,
+    down_in_pool,
+    named,
+    take_answer,
+    why_host_stays,
+)
 from meshswarm.formats.wording import span
 from meshswarm.ids import digest_id
 from meshswarm.model.node import Availability, Node, NodeState

@@ -17,7 +17,7 @@ from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.cluster.outbound import command
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.pools.decide.kept_nodes import check_step
+from meshswarm.features.pools.decide.capacity import check_step
 from meshswarm.features.pools.decide.provider_answers import ProviderAnswer, Verb, calls_due
 from meshswarm.features.pools.decide.steps import decide_pool
 from meshswarm.model.node import NodeRole

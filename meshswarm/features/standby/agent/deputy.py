@@ -8,9 +8,11 @@ takeover. The deputy decides nothing, and the next node ends it before it promis
 import asyncio
 import logging
 import os
+import socket
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from attrs import evolve, frozen
@@ -21,14 +23,17 @@ from meshswarm.agent.fence.watchdog import detach
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.network.netserver_client import start_apart
 from meshswarm.agent.runtimes import procfs
-from meshswarm.agent.saved.last_contact import ContactFile
-from meshswarm.features.standby.agent.datagrams import OverlayDatagrams
+from meshswarm.agent.saved.state_file import ContactFile
 from meshswarm.features.standby.agent.promises import Datagrams, Promises
 from meshswarm.formats import codec
+from meshswarm.formats.durable_file import replace_file
+from meshswarm.formats.encryption.pair_box import PairBox
 from meshswarm.formats.linux_calls import memfd_create
-from meshswarm.ids import NodeId
-from meshswarm.mesh.keys import KeyPair
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.ids import NodeId, node_id_of
+from meshswarm.mesh.keys import KeyPair, raw
+from meshswarm.model.standby import GroupPeer, VolumeGroup
+from meshswarm.pacing.waiting import wait_at_most
+from meshswarm.store.assignments import GroupAssignment
 
 log = logging.getLogger(__name__)
 
@@ -121,6 +126,126 @@ def main() -> None:
     while node is not None and node.is_alive:
         procfs.await_end([node], ROUND_S)
     asyncio.run(_serve(Path(sys.argv[1]), charge, keys, Path(sys.argv[4])))
+
+
+# --- datagrams ------------------------------------------------------------------------------------
+# Carry promises as UDP datagrams between the nodes' addresses in the overlay.
+#
+# No firewall needs a rule for them. Both nodes of a pair keep sending from the same port, so each
+# host takes what arrives for an answer. A datagram is its sender's public key, and a box that only
+# the two nodes can make and open.
+
+PORT = 4755
+
+KNOCK_S = 2.0
+"""The time between two empty datagrams to each peer. A kernel forgets a flow after 30 s."""
+
+_IP_FREEBIND = 15
+"""Lets a socket have an address before the host has it."""
+
+
+class OverlayDatagrams:
+    """One node's end. The file `path` keeps its peers for a start without a manager.
+
+    `need_overlay` is told whether the node has peers.
+    """
+
+    def __init__(
+        self, keys: KeyPair, path: Path, need_overlay: Callable[[bool], None], port: int = PORT
+    ) -> None:
+        self.on_message: Callable[[NodeId, bytes], None] = lambda sender, data: None
+        self._keys, self._path, self._need_overlay, self._port = keys, path, need_overlay, port
+        self._socket: socket.socket | None = None
+        self._is_changed = asyncio.Event()
+        self._saved: list[GroupPeer] = []
+        try:
+            self._saved = codec.decode(path.read_bytes(), list[GroupPeer], lenient=True)
+        except FileNotFoundError:
+            pass
+        except (OSError, codec.Undecodable) as error:
+            log.warning("cannot read the peers of the volume groups: %s", error)
+        self._know(self._saved)
+
+    @property
+    def has_peers(self) -> bool:
+        """Return whether this node exchanges promises with any other."""
+        return bool(self._address and self._ways)
+
+    def take(self, groups: Sequence[GroupAssignment]) -> None:
+        """Note the nodes of all volume groups that concern this node."""
+        peers = sorted(
+            {peer for group in groups for peer in group.peers}, key=lambda p: p.public_key
+        )
+        if peers != self._peers:
+            self._know(peers)
+            self._is_changed.set()
+
+    def _know(self, peers: list[GroupPeer]) -> None:
+        self._peers, secret = peers, raw(self._keys.secret)
+        self._ways = {
+            node_id_of(peer.public_key): (peer.address, PairBox(secret, raw(peer.public_key)))
+            for peer in peers
+        }
+        self._address = self._ways.pop(self._keys.id, ("", None))[0]
+        self._need_overlay(bool(self._ways))
+
+    def send(self, node_id: NodeId, data: bytes) -> None:
+        """Send a message, without waiting and without raising."""
+        if node_id in self._ways:
+            address, box = self._ways[node_id]
+            self._send(self._keys.public + box.seal(data), address)
+
+    def _send(self, datagram: bytes, address: str) -> None:
+        if self._socket is not None:
+            with suppress(OSError):  # like a datagram that is lost on its way
+                self._socket.sendto(datagram, (address, self._port))
+
+    def _receive(self, listener: socket.socket) -> None:
+        try:
+            datagram = listener.recv(4_096)
+        except OSError:  # such as a wrong checksum
+            return
+        key, sealed = datagram[: len(self._keys.public)], datagram[len(self._keys.public) :]
+        way = self._ways.get(sender := node_id_of(key))
+        if way is not None and (data := way[1].open(sealed)) is not None:
+            self.on_message(sender, data)
+
+    async def run(self) -> None:
+        """Receive messages until cancelled. Raises `OSError` if the port is taken."""
+        while True:
+            address, loop = self._address, asyncio.get_running_loop()
+            if not address:
+                await self._while_at(address)
+                continue
+            with socket.socket(type=socket.SOCK_DGRAM) as listener:
+                listener.setblocking(False)
+                listener.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
+                listener.bind((address, self._port))
+                self._socket = listener
+                loop.add_reader(listener, self._receive, listener)
+                try:
+                    await self._while_at(address)
+                finally:
+                    loop.remove_reader(listener)
+                    self._socket = None
+
+    async def _while_at(self, own: str) -> None:
+        """Keep the peers saved and their flows open, until this node gets another address."""
+        while self._address == own:
+            self._is_changed.clear()
+            for address, _ in self._ways.values():
+                self._send(b"", address)
+            if (peers := self._peers) != self._saved:
+                try:
+                    await asyncio.to_thread(self._save, peers)
+                except OSError as error:
+                    log.warning("cannot save the peers of the volume groups: %s", error)
+            await wait_at_most(KNOCK_S if self._peers else None, self._is_changed.wait())
+
+    def _save(self, peers: list[GroupPeer]) -> None:
+        self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        replace_file(self._path, codec.encode(peers, list[GroupPeer]))
+        self._saved = peers
 
 
 if __name__ == "__main__":

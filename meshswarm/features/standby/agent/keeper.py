@@ -17,7 +17,7 @@ from attrs import evolve
 from meshswarm.agent.agent import Agent
 from meshswarm.agent.part_restarts import keep_up
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.agent.saved.last_contact import ContactFile
+from meshswarm.agent.saved.state_file import ContactFile
 from meshswarm.agent.volumes.standby import CheckStart
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
@@ -43,7 +43,7 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.standby_messages import POLL, SEND, STATUS, CopyStatus
 from meshswarm.pacing.waiting import wait_at_most
-from meshswarm.store.group_assignments import GroupAssignment
+from meshswarm.store.assignments import GroupAssignment
 from meshswarm.store.topics.standby import (
     GroupReport,
     ReportDropped,

@@ -8,7 +8,7 @@ from meshswarm.errors import Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.standby import CopyState
-from meshswarm.store.group_assignments import GroupAssignment
+from meshswarm.store.assignments import GroupAssignment
 from meshswarm.store.handlers.standby.volume_groups import MAX_MESSAGE
 from meshswarm.store.topics.standby import ReportStandby, ReportStartCheck
 

@@ -11,8 +11,7 @@ from weakref import WeakValueDictionary
 from meshswarm.agent.disk_space import DiskSpace
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Runtime
-from meshswarm.agent.volumes.data import MAX_STREAMS, VolumeData
-from meshswarm.agent.volumes.dump_commands import BEFORE, run_in_task
+from meshswarm.agent.volumes.data import BEFORE, MAX_STREAMS, VolumeData, run_in_task
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
 from meshswarm.features.volume_backups.file import END, PIECE_BYTES, Note, Packer, Unpacker
 from meshswarm.formats import codec

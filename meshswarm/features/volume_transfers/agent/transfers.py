@@ -15,8 +15,13 @@ from attrs import evolve
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.agent.volumes.standby import CheckStart
 from meshswarm.errors import Denied, MeshswarmError, Unavailable
-from meshswarm.features.volume_transfers.agent.sending import serve_volumes
-from meshswarm.features.volume_transfers.agent.steps import Fetch, Reach, Require, TransferStep
+from meshswarm.features.volume_transfers.agent.steps import (
+    Fetch,
+    Reach,
+    Require,
+    TransferStep,
+    serve_volumes,
+)
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call
@@ -25,7 +30,7 @@ from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.volume_transfer import WORK, VolumeTransfer
 from meshswarm.store.commands import Command
-from meshswarm.store.topics.volume_transfers import ClaimTransfer, ReportTransfer
+from meshswarm.store.topics.volumes import ClaimTransfer, ReportTransfer
 
 log = logging.getLogger(__name__)
 

@@ -2,7 +2,7 @@
 
 import posixpath
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from attrs import evolve
 
@@ -10,6 +10,7 @@ from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.ids import digest_id
 from meshswarm.model.access import AccessRole
+from meshswarm.model.file import FileKind, pin_key
 from meshswarm.model.git import (
     MAX_TEXT,
     MAX_WARNINGS,
@@ -19,8 +20,9 @@ from meshswarm.model.git import (
     SourceSpec,
     SyncOutcome,
 )
-from meshswarm.store.handlers.git.stored_files import taken_back
+from meshswarm.store.handlers.stack_revisions import restore_file
 from meshswarm.store.lookups.git import find_source, is_followed, is_mended, stacks_of
+from meshswarm.store.lookups.stack_revisions import content_digest, kept_file
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.git import (
     MendDrift,
@@ -237,3 +239,38 @@ def _drop(transaction: Transaction, row: GitStack) -> None:
 
 def _put(transaction: Transaction, row: GitStack) -> None:
     transaction.put_row(Table.GIT_STACKS, row.name, row)
+
+
+# --- stored files ---------------------------------------------------------------------------------
+# Take back the configs and secrets that a git source has stored for a commit that never ran.
+#
+# A deploy stores them before it changes the stack. Running services keep the old contents, but the
+# next run of a job would get the new ones.
+
+
+def with_replaced(before: View, view: View, row: GitStack, *, is_by_source: bool) -> GitStack:
+    """Add to `replaced` the files that the source overwrote, and drop those that others changed."""
+    replaced = dict(row.replaced)
+    for kind, name in _own_files(view, row.name):
+        if (old := before.file(kind, name)) is not None and old != view.file(kind, name):
+            if is_by_source:
+                replaced.setdefault(pin_key(kind, name), content_digest(kind, old))
+            else:
+                replaced.pop(pin_key(kind, name), None)
+    return evolve(row, replaced=replaced)
+
+
+def taken_back(transaction: Transaction, row: GitStack) -> GitStack:
+    """Restore each file in `replaced` whose old content a revision has, and empty `replaced`."""
+    view = transaction.view
+    for kind, name in _own_files(view, row.name) if row.replaced else ():
+        file = kept_file(view, kind, name, row.replaced.get(pin_key(kind, name)))
+        if file is not None and (content := view.content(file.use)) is not None:
+            restore_file(transaction, file, content)
+    return evolve(row, replaced={})
+
+
+def _own_files(view: View, stack: str) -> Iterator[tuple[FileKind, str]]:
+    if (row := view.stacks.get(stack)) is not None:
+        yield from ((FileKind.CONFIG, name) for name in row.configs)
+        yield from ((FileKind.SECRET, name) for name in row.secrets)

@@ -7,7 +7,7 @@ waiting for a standby, or that standby takes over, but never both.
 from attrs import evolve
 
 from meshswarm.errors import Conflict
-from meshswarm.model.addresses import TASKS, free_address
+from meshswarm.model.network import TASKS, free_address
 from meshswarm.model.standby import Archive, CopyState, KeptSnapshot, VolumeGroup
 from meshswarm.model.task import Health, TaskState
 from meshswarm.store.handlers.standby.volume_groups import (

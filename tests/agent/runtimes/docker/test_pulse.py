@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from meshswarm.agent.host_facts import describe
-from meshswarm.agent.runtimes.docker.containers.own_exits import KEPT_EVENTS, was_stopped
-from meshswarm.agent.runtimes.docker.pulse import CRASHING, SILENT, UNHEALTHY_TICKS, Pulse
+from meshswarm.agent.runtimes.docker.engine.streams import KEPT_EVENTS, was_stopped
+from meshswarm.agent.runtimes.docker.watch import CRASHING, SILENT, UNHEALTHY_TICKS, Pulse
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.model.service import RuntimeKind

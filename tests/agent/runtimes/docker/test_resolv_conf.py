@@ -3,8 +3,8 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.runtimes.docker.containers.resolv_conf import add, if_missing, text_of, without
-from meshswarm.agent.runtimes.docker.engine.clients import traits_of
+from meshswarm.agent.runtimes.docker.containers.host_files import add, if_missing, text_of, without
+from meshswarm.agent.runtimes.docker.engine.connection import traits_of
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.volume import Mount, MountKind

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from meshswarm.errors import Invalid, NotFound, Unavailable
-from meshswarm.features.git.program import bounded, tree
+from meshswarm.features.git.program import bounded
 from meshswarm.features.git.program import clone as clones
 from meshswarm.features.git.program.clone import Clone
 from meshswarm.model.git import Commit, Login
@@ -202,9 +202,9 @@ async def test_a_small_tree_that_expands_hugely_is_refused(server, clone):
 @pytest.mark.parametrize(
     ("module", "limit", "value", "message"),
     [
-        (tree, "MAX_FILES", 2, "more than 2 files"),
-        (tree, "MAX_BYTES", 400_000, "the files of the commit have more than"),
-        (tree, "MAX_DEPTH", 0, "is too long"),
+        (clones, "MAX_FILES", 2, "more than 2 files"),
+        (clones, "MAX_BYTES", 400_000, "the files of the commit have more than"),
+        (clones, "MAX_DEPTH", 0, "is too long"),
         (bounded, "MAX_DOWNLOAD_BYTES", 100_000, "the download from .* exceeds"),
     ],
 )

@@ -1,6 +1,6 @@
 """The words of other servers than the one that the tests run."""
 
-from meshswarm.features.git.program.failures import failure
+from meshswarm.features.git.program.bounded import failure
 from meshswarm.formats.text_codes import KEY_REFUSED
 
 

@@ -12,7 +12,7 @@ from attrs import evolve
 
 from meshswarm.errors import Denied, NotFound, Unavailable
 from meshswarm.features.git.decide.addresses import parsed
-from meshswarm.features.git.program import bounded, keys
+from meshswarm.features.git.program import bounded
 from meshswarm.features.git.program import clone as clones
 from meshswarm.features.git.program.clone import Clone
 from meshswarm.model.git import Login
@@ -31,9 +31,9 @@ async def clone_over(scheme, server):
     if scheme == "https":
         server.token, login = TOKEN, Login(token=TOKEN, ca=server.ca)
     if scheme == "ssh":
-        private, public = keys.deploy_key("test")
+        private, public = clones.deploy_key("test")
         server.allow(public)
-        known_hosts = keys.pinned(await keys.scan(parsed(url)), server.fingerprint)
+        known_hosts = clones.pinned(await clones.scan(parsed(url)), server.fingerprint)
         login = Login(private_key=private, known_hosts=known_hosts)
     return Clone(server.folder.parent / "clone", url, login)
 
@@ -137,7 +137,7 @@ def test_git_and_its_children_end_with_a_killed_manager(server, processes):
 async def test_ssh_needs_the_deploy_key_and_the_known_host_key(server):
     clone = await clone_over("ssh", server)
     with pytest.raises(Denied, match="refuses the cluster's deploy key"):
-        await with_login(clone, private_key=keys.deploy_key("")[0]).head("main")
+        await with_login(clone, private_key=clones.deploy_key("")[0]).head("main")
     with pytest.raises(Denied, match="has changed or is unknown"):
         await with_login(clone, known_hosts="").head("main")
     server.change_host_key()
@@ -146,11 +146,11 @@ async def test_ssh_needs_the_deploy_key_and_the_known_host_key(server):
 
 
 def test_a_fingerprint_of_ssh_keygen_pins_one_key():
-    first, second = (f"host {keys.deploy_key('')[1]}\n" for _ in range(2))
+    first, second = (f"host {clones.deploy_key('')[1]}\n" for _ in range(2))
     printed = subprocess.check_output(["ssh-keygen", "-lf-"], input=second, text=True).split()[1]
-    assert keys.pinned(f"# a comment\n{first}{second}", printed) == second
+    assert clones.pinned(f"# a comment\n{first}{second}", printed) == second
     with pytest.raises(Denied, match="no SSH key with the fingerprint"):
-        keys.pinned(first, printed)
+        clones.pinned(first, printed)
 
 
 async def test_https_needs_the_token_and_a_trusted_certificate(server):
@@ -206,7 +206,7 @@ async def test_a_closed_port_gives_a_message_with_the_reason_and_no_duration(tmp
             await Clone(tmp_path, url, Login()).head("main")
         assert " ms" not in raised.value.message
         with pytest.raises(Unavailable, match="no SSH server answers"):
-            await keys.scan(parsed(url))
+            await clones.scan(parsed(url))
 
 
 async def test_the_proxy_of_the_node_is_used(server, tmp_path, monkeypatch):
@@ -225,4 +225,4 @@ async def test_a_missing_program_is_named_with_its_package(clone, tmp_path, monk
     with pytest.raises(Unavailable, match="install the package git"):
         await clone.fetch("main")
     with pytest.raises(Unavailable, match="install the package openssh-client"):
-        await keys.scan(parsed(clone.url))
+        await clones.scan(parsed(clone.url))

@@ -6,14 +6,19 @@ The commands are in a label of the container, so an agent that was restarted fin
 import asyncio
 import json
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
-from meshswarm.agent.runtimes.docker.containers.hook_progress import HookProgress
+from meshswarm.agent.files.files_dir import FilesRoot
+from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.docker.background import Background, outcome_of
+from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.engine.descriptions import warned
-from meshswarm.agent.runtimes.docker_background import Background, outcome_of
+from meshswarm.agent.runtimes.docker.watch import Watch
 from meshswarm.agent.runtimes.interface import Board, Executed, RuntimeFailure
 from meshswarm.agent.task_record import Held, HeldState
+from meshswarm.ids import TaskId
 from meshswarm.model.task import Reason
 
 log = logging.getLogger(__name__)
@@ -114,3 +119,88 @@ def hooks_of(held: Held, kind: str) -> list[Hook]:
     """Return the hooks of this kind from the container's label."""
     found: dict[str, list[Hook]] = json.loads(held.hooks) if held.hooks else {}
     return found.get(kind, [])
+
+
+# --- hook progress --------------------------------------------------------------------------------
+# Keep the progress of `post_start` commands in files, so that the next agent can continue.
+#
+# The files are in memory. They are lost when the host restarts, but so are the running containers.
+
+
+class HookProgress:
+    """Has a file for each task with commands left. The file's size counts the commands done."""
+
+    def __init__(
+        self, root: FilesRoot, board: Board, watch: Watch, engine: Engine, looks: Calls
+    ) -> None:
+        self._engine, self._looks = engine, looks
+        self._root, self._board, self._watch = root, board, watch
+        self.commands_done: dict[TaskId, int] = {}
+        """How many commands have ended, for each task that has some left."""
+        with suppress(OSError):
+            self.commands_done = {
+                TaskId(x.name): x.stat().st_size for x in root.post_starts.iterdir()
+            }
+
+    def note(self, task_id: TaskId, ended: int) -> None:
+        """Note that this many of the task's commands have ended."""
+        self.commands_done[task_id] = ended
+        try:
+            self._root.make()
+            with (self._root.post_starts / task_id).open("ab") as file:
+                file.truncate(ended)
+        except (OSError, RuntimeFailure) as error:
+            log.warning("task=%s cannot save the progress of post_start: %s", task_id, error)
+
+    def forget(self, task_id: TaskId) -> None:
+        """Note that the task has no command left."""
+        self.commands_done.pop(task_id, None)
+        with suppress(OSError):
+            (self._root.post_starts / task_id).unlink()
+
+    async def is_running(self, container: str, argv: Sequence[str]) -> bool:
+        """Return whether the container runs this command. A killed agent leaves it running."""
+        return await self._looks.run(self._engine.runs_command, container, argv)
+
+    async def sweep(self) -> None:
+        """Forget the tasks whose containers have ended or are gone."""
+        if not self._watch.listed:
+            return
+        for task_id in list(self.commands_done):
+            held = self._board.look(task_id)
+            if held is None or held.state is HeldState.EXITED:
+                self.forget(task_id)
+
+
+# --- launches -------------------------------------------------------------------------------------
+# Do what must follow the start of a container, even if the call that started it got no answer.
+
+
+class Launches:
+    """Calls each of `sequels` once, when the board shows that an expected container runs.
+
+    Containers whose `post_start` an earlier agent has not finished are expected too.
+    """
+
+    def __init__(
+        self, board: Board, progress: HookProgress, *sequels: Callable[[Held], None]
+    ) -> None:
+        self._board, self._progress, self._sequels = board, progress, sequels
+        self._expected = set(progress.commands_done)
+        board.listen(self._look)
+
+    def expect(self, held: Held) -> None:
+        """Note that the engine is asked to start this container."""
+        if held.state is HeldState.CREATED:
+            self._expected.add(held.task_id)
+            if hooks_of(held, POST_START):
+                self._progress.note(held.task_id, 0)
+
+    def _look(self, task_id: TaskId) -> None:
+        held = self._board.look(task_id)
+        if task_id not in self._expected or (held and held.state is HeldState.CREATED):
+            return
+        self._expected.remove(task_id)
+        if held and held.state is HeldState.RUNNING:
+            for sequel in self._sequels:
+                sequel(held)

@@ -17,7 +17,7 @@ from docker.utils import version_lt
 from meshswarm.agent.devices import engine_requests, variables_of
 from meshswarm.agent.runtimes.docker.containers.options import HOOKS, PRE_START, add_options
 from meshswarm.agent.runtimes.docker.containers.pre_start_spec import steps_of
-from meshswarm.agent.runtimes.docker.engine.clients import Traits
+from meshswarm.agent.runtimes.docker.engine.connection import Traits
 from meshswarm.ids import ClusterId, NodeId, ServiceId
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import FileForm, FileUse

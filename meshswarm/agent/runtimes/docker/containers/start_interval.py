@@ -10,9 +10,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from meshswarm.agent.probes import verdicts as probes
-from meshswarm.agent.runtimes.docker.engine.clients import Traits
+from meshswarm.agent.runtimes.docker.background import Background, outcome_of
+from meshswarm.agent.runtimes.docker.engine.connection import Traits
 from meshswarm.agent.runtimes.docker.watch import Watch
-from meshswarm.agent.runtimes.docker_background import Background, outcome_of
 from meshswarm.agent.runtimes.interface import Board, Executed
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import TaskId

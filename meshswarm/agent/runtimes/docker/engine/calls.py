@@ -13,11 +13,9 @@ from docker.types import CancellableStream
 from docker.utils import decode_json_header, version_lt
 
 from meshswarm.agent.init_system import host_shuts_down
-from meshswarm.agent.runtimes.docker.containers.own_exits import was_stopped
 from meshswarm.agent.runtimes.docker.containers.spec import archive_of
 from meshswarm.agent.runtimes.docker.engine.cli_settings import Login
-from meshswarm.agent.runtimes.docker.engine.clients import Made
-from meshswarm.agent.runtimes.docker.engine.connection import QUESTION_S, EngineConnection
+from meshswarm.agent.runtimes.docker.engine.connection import QUESTION_S, EngineConnection, Made
 from meshswarm.agent.runtimes.docker.engine.descriptions import (
     held_of,
     instant_ms,
@@ -26,8 +24,8 @@ from meshswarm.agent.runtimes.docker.engine.descriptions import (
 )
 from meshswarm.agent.runtimes.docker.engine.errors import failure_of
 from meshswarm.agent.runtimes.docker.engine.exec_socket import ExecSocket
-from meshswarm.agent.runtimes.docker.engine.streams import frames_of
-from meshswarm.agent.runtimes.docker.images.pull import message_of, pull
+from meshswarm.agent.runtimes.docker.engine.streams import frames_of, was_stopped
+from meshswarm.agent.runtimes.docker.images.image_engine import message_of, pull
 from meshswarm.agent.runtimes.interface import RuntimeFailure, Stats
 from meshswarm.agent.task_record import Held
 from meshswarm.model.pipe import PipeRequest, WindowSize

@@ -23,12 +23,12 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.containers.limits import SUBPATH_SINCE
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
-from meshswarm.agent.runtimes.docker.volumes.filling import TARGET, Filling
+from meshswarm.agent.runtimes.docker.volumes.volume_engine import TARGET, Filling
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.agent.volumes import folders
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.model.file import FileForm
-from meshswarm.model.image_messages import PIECE_BYTES, megabytes
+from meshswarm.model.image import PIECE_BYTES, megabytes
 from meshswarm.model.task import Reason
 from meshswarm.model.volume import FILES_VOLUME, Mount, MountKind
 from meshswarm.store.assignments import Assignment

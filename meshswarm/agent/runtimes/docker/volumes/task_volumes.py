@@ -31,17 +31,16 @@ from typing import Any
 from attrs import evolve
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.agent.runtimes.data_failures import DataGone, DataInUse
 from meshswarm.agent.runtimes.docker import labels as docker_labels
+from meshswarm.agent.runtimes.docker.containers import host_files
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
-from meshswarm.agent.runtimes.docker.containers import time_zone
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.errors import NoSource, no_source
 from meshswarm.agent.runtimes.docker.labels import quoted_or_unset
-from meshswarm.agent.runtimes.docker.volumes.filling import Filling
 from meshswarm.agent.runtimes.docker.volumes.known_folders import KnownFolders
-from meshswarm.agent.runtimes.interface import Board, Place, RuntimeFailure
+from meshswarm.agent.runtimes.docker.volumes.volume_engine import Filling
+from meshswarm.agent.runtimes.interface import Board, DataGone, DataInUse, Place, RuntimeFailure
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.agent.volumes import folders
 from meshswarm.ids import ClusterId, NodeId, ServiceId, TaskId
@@ -188,7 +187,7 @@ class Volumes:
         """
         if mount.create_host_path or mount.selinux is None or mount.source is None:
             return
-        if not (time_zone.is_missing(mount) or await self._looks.run(Path(mount.source).exists)):
+        if not (host_files.is_missing(mount) or await self._looks.run(Path(mount.source).exists)):
             raise no_source(mount.source, self._node_name)
 
     async def _check_folder(self, mount: Mount, *, is_expected: bool) -> None:

@@ -1,8 +1,7 @@
 """Implement `Pool` on btrfs.
 
 A group has the folder `sets/ID`, with the subvolumes `live` and `snapshots/NAME/data`. Each is
-built elsewhere and then renamed, or is created in one step. The kernel cannot move a read-only
-subvolume, so each snapshot has a folder around it.
+made in one step, or elsewhere and then renamed; a read-only subvolume moves only with its folder.
 """
 
 import asyncio
@@ -23,16 +22,17 @@ from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.engine import PoolEngine, check_unmounted
 from meshswarm.features.standby.agent.btrfs.live_volumes import (
     LiveVolume,
+    PoolEngine,
     Require,
+    check_unmounted,
     is_of_group,
     taken,
 )
-from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
 from meshswarm.features.standby.agent.btrfs.retained import id_of_snapshot, publish, retained_of
 from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage, lack_for_folders
+from meshswarm.features.standby.agent.btrfs.system import PoolHealth
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.features.standby.decide import bytes_to_run
 from meshswarm.formats.wording import size

@@ -9,13 +9,14 @@ from typing import Protocol
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.btrfs_pool import names_in
-from meshswarm.features.standby.agent.btrfs.pool_health import PoolHealth
+from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool, names_in
 from meshswarm.features.standby.agent.btrfs.retained import retained_in, snapshot_sizes
+from meshswarm.features.standby.agent.btrfs.system import PoolHealth
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Chunk, Reply, Request
+from meshswarm.model.backup import Origin, OriginKind
 from meshswarm.model.standby_messages import (
     LIST_RETAINED,
     READ_RETAINED,
@@ -113,3 +114,44 @@ class RetainedCalls:
     async def _find(self, pool: RetainingPool, order: RetainedOrder) -> RetainedData | None:
         found = await asyncio.to_thread(retained_in, pool.root / "asides")
         return next((retained for retained in found if retained.id == order.id), None)
+
+
+# --- pool copies ----------------------------------------------------------------------------------
+# Let restores use the snapshots and the retained data of a pool.
+
+
+class PoolCopies:
+    """The copies in a pool. An opened one is the writable snapshot `asides/opened-ID`."""
+
+    def __init__(self, pool: BtrfsPool, *others: RetainingPool) -> None:
+        self._pools = (pool, *others)
+        self._pool, self._retained = pool, pool.root / "asides"
+
+    async def folder_of(self, origin: Origin, volume: str) -> Path:
+        """Return the folder that a volume has in a copy. Raises `Conflict` if it is gone."""
+        group_id, _, snapshot = origin.key.partition("/")
+        pool = await pool_with(self._pools, group_id)
+        top = pool.root / "asides" / group_id
+        if origin.kind is OriginKind.SNAPSHOT:
+            top = self._pool.root / "sets" / group_id / "snapshots" / snapshot / "data"
+        async with pool.used():
+            if volume not in await asyncio.to_thread(names_in, top / "volumes"):
+                raise Conflict(f"this copy of {volume} is gone", hint="meshswarm backup ls")
+        return top / "volumes" / volume
+
+    async def open(self, origin: Origin, volume: str, staging: str, staged: str) -> bool:
+        """Let the engine's volume `staged` show a volume of the copy, if that lies on btrfs."""
+        source = (await self.folder_of(origin, volume)).parents[1]
+        if not source.is_relative_to(self._pool.root):
+            return False
+        clone = self._retained / f"opened-{staging}"
+        async with self._pool.used():
+            if not await asyncio.to_thread(clone.exists):
+                await system.run("btrfs", "subvolume", "snapshot", source, clone)
+            await self._pool.point(staged, clone / "volumes" / volume)
+        return True
+
+    async def close(self, staging: str) -> None:
+        """Delete an opened copy, if there is one."""
+        async with self._pool.used():
+            await self._pool.discard(self._retained / f"opened-{staging}")

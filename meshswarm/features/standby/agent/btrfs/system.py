@@ -4,12 +4,15 @@ The structures are those of the kernel's `include/uapi/linux/btrfs.h`.
 """
 
 import asyncio
+import errno
 import fcntl
 import os
 import shutil
 import struct
+import time
 import uuid
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections import Counter
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
@@ -17,9 +20,12 @@ from subprocess import DEVNULL, PIPE
 from attrs import frozen
 
 from meshswarm.agent.network.programs import find
-from meshswarm.cluster.outbound import runner
+from meshswarm.agent.volumes.folders import size_of
+from meshswarm.cluster.outbound import command
 from meshswarm.formats.linux_calls import syncfs
 from meshswarm.model import oom_scores
+from meshswarm.model.disk_use import LIVE_DATA, OLD_DATA, SNAPSHOTS
+from meshswarm.model.node_condition import ConditionKind, NodeCondition
 
 PIECE_BYTES = 256 << 10
 QUOTED_BYTES = 400
@@ -42,9 +48,9 @@ async def running(
     attempt.
     """
     words = ["setpriv", "--pdeathsig", "KILL", find(program) or program, *map(str, arguments)]
-    errors = runner.Tail(PIECE_BYTES)
+    errors = command.Tail(PIECE_BYTES)
     env = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}
-    async with runner.running(
+    async with command.running(
         words, stdin, errors, oom_score=oom_scores.NODE, stdout=PIPE, env=env, limit=PIECE_BYTES
     ) as one:
         yield one
@@ -179,3 +185,110 @@ def free_bytes(path: Path) -> int:
 def is_subvolume(path: Path) -> bool:
     """Return whether the path is the top of a subvolume."""
     return path.lstat().st_ino == _FIRST_INODE
+
+
+# --- pool health ----------------------------------------------------------------------------------
+# Judge whether tasks can still write to a pool, and measure what fills it.
+
+FULL_BYTES, FULL_S = 32 << 20, 3.0
+"""A pool is full once it has had less free space for this time. Deleted snapshots free it late."""
+
+HANGS_S = 20.0
+"""A pool is broken if a small write takes longer. A busy disk may need many seconds."""
+
+FAILED_READS = 2
+"""A pool is unreadable once this many copies of one group in a row have ended with an I/O error."""
+
+FULL = NodeCondition(ConditionKind.POOL, "its volume pool is full")
+HANGING = NodeCondition(ConditionKind.POOL, "its volume pool does not answer")
+UNREADABLE = NodeCondition(
+    ConditionKind.POOL, "its volume pool fails to read data, with I/O errors"
+)
+LOSING = NodeCondition(ConditionKind.POOL, "its volume pool has failed to write, with an I/O error")
+BROKEN = NodeCondition(
+    ConditionKind.BROKEN_POOL, "its volume pool takes no writes, as after an I/O error"
+)
+
+
+def use_of(roots: Iterable[Path]) -> dict[str, int]:
+    """Return the bytes in these pools by their kind. The call blocks.
+
+    Snapshots share their blocks, so they count as the rest of a pool's own file system.
+    """
+    found = Counter[str]()
+    for root in roots:
+        copies = (
+            [*path.glob("live"), *path.glob("snapshots/*"), path] for path in root.glob("sets/*")
+        )
+        live, old = sum(size_of(copy[0]) for copy in copies), sum(map(size_of, root.glob("asides")))
+        rest = shutil.disk_usage(root).used - live - old if os.path.ismount(root) else 0
+        found += Counter({LIVE_DATA: live, OLD_DATA: old, SNAPSHOTS: max(0, rest)})
+    return dict(found)
+
+
+class PoolHealth:
+    """Collects the signs that the pool's usual work gives."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._is_broken = self._has_failed_write = False
+        self._full_since_s: float | None = None
+        self._calls: list[float] = []
+        self._failed_reads = Counter[str]()
+
+    def note(self, free_bytes: int, low_bytes: int, *, is_read_only: bool) -> None:
+        """Note a measurement. After a failed write of its metadata, btrfs turns read-only."""
+        self._is_broken = is_read_only
+        if free_bytes >= min(FULL_BYTES, low_bytes // 3):
+            self._full_since_s = None
+        elif self._full_since_s is None:
+            self._full_since_s = self._clock()
+
+    @contextmanager
+    def calling(self) -> Iterator[None]:
+        """Count the pool as hanging if the block takes too long."""
+        self._calls.append(began_s := self._clock())
+        try:
+            yield
+        finally:
+            self._calls.remove(began_s)
+
+    @contextmanager
+    def reading(self, group_id: str) -> Iterator[None]:
+        """Count an I/O error in the `with` block. With damaged data, btrfs still takes writes."""
+        try:
+            yield
+        except OSError as error:
+            if os.strerror(errno.EIO) in str(error):
+                self._failed_reads[group_id] += 1
+            raise
+        del self._failed_reads[group_id]
+
+    @contextmanager
+    def syncing(self) -> Iterator[None]:
+        """Remember an I/O error of the block. The kernel reports a failed write only once."""
+        try:
+            yield
+        except OSError as error:
+            self._has_failed_write |= error.errno == errno.EIO
+            raise
+
+    def forget(self) -> None:
+        """Forget the symptoms of a pool that was removed."""
+        self.note(0, 0, is_read_only=False)
+        self._failed_reads.clear()
+        self._has_failed_write = False
+
+    def condition(self) -> NodeCondition | None:
+        """Return the pool's present condition."""
+        now_s = self._clock()
+        if self._is_broken:
+            return BROKEN
+        if self._has_failed_write:
+            return LOSING
+        if any(count >= FAILED_READS for count in self._failed_reads.values()):
+            return UNREADABLE
+        if self._calls and now_s - self._calls[0] >= HANGS_S:
+            return HANGING
+        is_full = self._full_since_s is not None and now_s - self._full_since_s >= FULL_S
+        return FULL if is_full else None

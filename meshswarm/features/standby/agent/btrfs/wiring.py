@@ -13,8 +13,8 @@ from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
-from meshswarm.features.standby.agent.btrfs.pool_health import FULL, use_of
 from meshswarm.features.standby.agent.btrfs.retained_calls import RetainedCalls, RetainingPool
+from meshswarm.features.standby.agent.btrfs.system import FULL, use_of
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Reason

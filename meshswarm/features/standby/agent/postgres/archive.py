@@ -15,7 +15,6 @@ from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Corrupt, NotFound, Unavailable
 from meshswarm.features.standby.agent.postgres import containers as own
-from meshswarm.features.standby.agent.postgres import statements
 from meshswarm.features.standby.agent.postgres.data_folder import (
     HISTORY,
     DataFolder,
@@ -23,6 +22,7 @@ from meshswarm.features.standby.agent.postgres.data_folder import (
     position_of,
 )
 from meshswarm.features.standby.agent.postgres.follower import finish_recovery
+from meshswarm.features.standby.agent.postgres.psql import COMMITS, START_BASE, STOP_BASE
 from meshswarm.features.standby.agent.postgres.servers import PostgresServers
 from meshswarm.model.postgres import HELP, Goal, Mark, Recovery, Server
 from meshswarm.model.registry import NeededImage
@@ -105,7 +105,7 @@ class PostgresDatabases:
         if not primary.runs(row):
             return str(await self._do(lambda: self._pool.folder(row.id, "live").data().control()))
         async with primary.session(is_sender=True) as psql:
-            return str(await psql.ask(statements.COMMITS))
+            return str(await psql.ask(COMMITS))
 
     async def mark(self, row: VolumeGroup) -> Mark:
         """Return a position after all confirmed commits."""
@@ -130,9 +130,9 @@ class PostgresDatabases:
         async with self._servers.primary(row.id).session(is_sender=True) as psql:
 
             async def stop() -> str:
-                return str(await psql.ask(statements.STOP_BASE[is_oldest], None))[:1_000]
+                return str(await psql.ask(STOP_BASE[is_oldest], None))[:1_000]
 
-            yield data.volume, int(await psql.ask(statements.START_BASE[is_oldest], None)), stop
+            yield data.volume, int(await psql.ask(START_BASE[is_oldest], None)), stop
 
     async def obtainable(self, server: Server, other: NeededImage | None) -> Server:
         """Return the server. If this node cannot get the server's image, use `other` instead."""

@@ -6,12 +6,11 @@ from pathlib import Path
 
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Unavailable
-from meshswarm.features.standby.agent.postgres import statements
 from meshswarm.features.standby.agent.postgres.containers import Containers
 from meshswarm.features.standby.agent.postgres.data_folder import DataFolder
 from meshswarm.features.standby.agent.postgres.folders import Folders
 from meshswarm.features.standby.agent.postgres.primary import OWN_FILE, faults_in
-from meshswarm.features.standby.agent.postgres.psql import session
+from meshswarm.features.standby.agent.postgres.psql import FACTS, session
 from meshswarm.features.standby.launch import OLDEST, Launch, launch_of
 from meshswarm.model.postgres import HELP, Examination
 from meshswarm.model.registry import NeededImage, images_needed
@@ -119,7 +118,7 @@ async def _check_server(
             continue  # it is another program, or its settings are about to change
         try:
             async with session(containers, container["Id"], data) as psql:
-                facts = await psql.ask(statements.FACTS.format(own_file=OWN_FILE))
+                facts = await psql.ask(FACTS.format(own_file=OWN_FILE))
         except Unavailable as error:
             hint = "POSTGRES_USER must be a superuser who can log in over the local socket"
             raise Conflict(error.message, hint=hint) from error

@@ -12,7 +12,6 @@ from meshswarm.agent.volumes import folders
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict, Corrupt, MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.postgres import containers as own
-from meshswarm.features.standby.agent.postgres import earlier_wal
 from meshswarm.features.standby.agent.postgres.containers import (
     LASTING,
     SETTINGS,
@@ -23,15 +22,17 @@ from meshswarm.features.standby.agent.postgres.data_folder import (
     IN_PRODUCTION,
     SHUT_DOWN,
     DataFolder,
+    lsn_of,
+    start_of,
 )
 from meshswarm.features.standby.agent.postgres.folders import Folders
-from meshswarm.features.standby.agent.postgres.statements import ROLE
+from meshswarm.features.standby.agent.postgres.psql import ROLE
 from meshswarm.features.standby.agent.streams.servers import copy_name
 from meshswarm.features.standby.synchrony import link_name, wal_to_keep
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.postgres import HELP, Server, Source
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.standby import Archive, VolumeGroup
 from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
@@ -160,15 +161,15 @@ class CopyServer:
         data, spare_bytes = await self._do(
             lambda: (self._incoming.data(), self._pool.spare_bytes())
         )
-        lacking = await self._do(earlier_wal.lacking, data, row.stream.archive, source)
-        if not 0 < len(lacking) <= min(earlier_wal.MOST_BYTES, spare_bytes // 4):
+        lacking = await self._do(lacking_wal, data, row.stream.archive, source)
+        if not 0 < len(lacking) <= min(MOST_BYTES, spare_bytes // 4):
             return
-        argv = await self._do(earlier_wal.command, data, row.stream.archive, lacking, address)
+        argv = await self._do(command, data, row.stream.archive, lacking, address)
         try:
             await self._fetch(row, source, argv)
         except MeshswarmError as error:  # as after a long copy, when that WAL is archived and gone
             log.info("group=%s gets no WAL from before its copy: %s", row.id, error.message)
-        await self._do(data.remove, f"pg_wal/{earlier_wal.FOLDER}")
+        await self._do(data.remove, f"pg_wal/{FOLDER}")
 
     async def _free_space(self, server: Server) -> None:
         if await self._do(self._pool.spare_bytes) < 0:
@@ -291,3 +292,48 @@ async def finish_recovery(containers: Containers, name: str, data: DataFolder) -
     if (await do(data.control)).state != SHUT_DOWN:
         raise Conflict(f"PostgreSQL has not finished its recovery: {own.complaint_in(output)}")
     await do(data.trim_history)
+
+
+# --- earlier wal ----------------------------------------------------------------------------------
+# Give a new copy the WAL that the archive still lacks, so that a takeover leaves no gap.
+#
+# `pg_basebackup` brings only the WAL from its own start on.
+
+MOST_BYTES = 1 << 30
+"""If more WAL is lacking, none is fetched: the database has no synchronous copy meanwhile."""
+
+FOLDER = "earlier"
+"""The folder in `pg_wal` in which the segments arrive."""
+
+_FETCH = f"""
+set -e
+cd "$0/pg_wal"
+mkdir {FOLDER}
+: > "{FOLDER}/$1.partial"
+pg_receivewal --directory={FOLDER} --endpos="$2" --no-loop --no-password --dbname="$3"
+for one in {FOLDER}/????????????????????????; do
+    name=$(basename "$one")
+    [ -e "$name" ] || (: > "archive_status/$name.done"; mv "$one" .)
+done
+"""
+"""`pg_receivewal` begins with the unfinished segment that it finds. The files `.done` keep a user's
+own `archive_command` from saving a segment twice."""
+
+
+def lacking_wal(data: DataFolder, archive: Archive, source: Source) -> range:
+    """Return the positions that neither the archive nor the new copy has. The call blocks."""
+    if not archive.line or archive.system != source.server.system:
+        return range(0)
+    size = data.segment_bytes()
+    # The former primary may have archived WAL that its standby never got.
+    start = min(archive.position, dict(source.forks).get(archive.timeline, archive.position))
+    return range(
+        start, min(start_of(name, size) for name in data.names("pg_wal") if len(name) == 24)
+    )
+
+
+def command(data: DataFolder, archive: Archive, wanted: range, address: str) -> tuple[str, ...]:
+    """Return the command that adds the segments with these positions. The call blocks."""
+    high, low = divmod(wanted.start, 1 << 32)
+    first = f"{archive.timeline:08X}{high:08X}{low // data.segment_bytes():08X}"
+    return "sh", "-c", _FETCH, f"{VOLUME}/{data.folder}", first, lsn_of(wanted.stop), address

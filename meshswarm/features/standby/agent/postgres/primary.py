@@ -24,7 +24,7 @@ from meshswarm.agent.runtimes.docker.engine.calls import Json
 from meshswarm.agent.task_record import TaskRecord
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Unavailable
-from meshswarm.features.standby.agent.postgres import statements
+from meshswarm.features.standby.agent.postgres import psql as statements
 from meshswarm.features.standby.agent.postgres.containers import (
     SETTINGS,
     Containers,
@@ -32,13 +32,13 @@ from meshswarm.features.standby.agent.postgres.containers import (
     write_settings,
 )
 from meshswarm.features.standby.agent.postgres.data_folder import SHUT_DOWN, digest_of
-from meshswarm.features.standby.agent.postgres.group_folder import GroupFolder
+from meshswarm.features.standby.agent.postgres.folders import GroupFolder
 from meshswarm.features.standby.agent.postgres.psql import Psql, session
 from meshswarm.features.standby.launch import Launch, unsafe_among
 from meshswarm.features.standby.synchrony import Link, Sight, Waiting, wal_to_keep
 from meshswarm.formats import codec
 from meshswarm.formats.durable_file import sync_folder
-from meshswarm.formats.plain_text import plain_line
+from meshswarm.formats.wording import plain_line
 from meshswarm.ids import digest_id
 from meshswarm.model.postgres import Mark, Server, Source
 from meshswarm.model.registry import images_needed

@@ -1,1 +1,0 @@
-"""`meshswarm alert`: receivers of alerts, and the alerts that fire now."""

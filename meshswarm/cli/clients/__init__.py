@@ -1,1 +1,0 @@
-"""`meshswarm client`: keys and credentials of people and programs."""

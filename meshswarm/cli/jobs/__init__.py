@@ -1,1 +1,0 @@
-"""`meshswarm job`."""

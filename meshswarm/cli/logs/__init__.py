@@ -1,1 +1,0 @@
-"""`meshswarm logs`, and the output of tasks for other commands."""

@@ -1,1 +1,0 @@
-"""`meshswarm registry`, and the options of other commands for digests and logins."""

@@ -1,1 +1,0 @@
-"""`meshswarm volume move` and `volume moves`."""
