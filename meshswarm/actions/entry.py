@@ -47,9 +47,6 @@ from meshswarm.store.lookups.backups import RESUME, is_held
 from meshswarm.store.topics.entry import ConfigureDns, ConfigureEntry
 from meshswarm.store.view import Table, View
 
-# --- entry ----------------------------------------------------------------------------------------
-# Start, change and stop the entry's service.
-
 TABLES = (
     Table.NODES,
     Table.SERVICES,
@@ -287,8 +284,7 @@ def address_warnings(view: View, settings: EntrySettings) -> Iterator[str]:
         yield f"only {nodes[0].name} can hold {settings.address}, so no node can take it over"
 
 
-# --- entry dns ------------------------------------------------------------------------------------
-# Give the entry a DNS provider, after showing what the leader would change there.
+# --- the DNS provider -----------------------------------------------------------------------------
 
 WAIT_S = 150.0
 

@@ -1,4 +1,7 @@
-"""Find out who sends a request. Each handler that is not public begins with `caller_of`."""
+"""Find out who sends a request, and refuse those that a foreign web page makes a browser send.
+
+Each handler that is not public begins with `caller_of`.
+"""
 
 import re
 from collections.abc import Collection
@@ -60,8 +63,7 @@ def session_of(request: HTTPConnection) -> Credential | None:
     return credential if credential and credential.kind is CredentialKind.SESSION else None
 
 
-# --- origins --------------------------------------------------------------------------------------
-# Refuse requests that a foreign web page makes a browser send.
+# --- requests from foreign web pages --------------------------------------------------------------
 
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 

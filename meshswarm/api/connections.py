@@ -1,4 +1,4 @@
-"""Speak HTTP on accepted connections, with uvicorn's protocol.
+"""Accept connections on the HTTP port, and speak HTTP on them with uvicorn's protocol.
 
 uvicorn's own server would take over the signals of the process, wake the loop ten times a second,
 and give all sockets the same rights.
@@ -271,10 +271,9 @@ class Connections:
         )
 
 
-# --- tcp port -------------------------------------------------------------------------------------
-# Accept connections on the HTTP port, within limits that keep the manager's loop free.
-#
-# Anybody may connect here. A connection's first byte shows whether it begins with TLS.
+# --- the HTTP port --------------------------------------------------------------------------------
+# Anybody may connect here, so limits keep the manager's loop free. A connection's first byte shows
+# whether it begins with TLS.
 
 MAX_CONNECTIONS = 2_048
 """How many connections may be open on the port. The Unix socket has as many of its own."""

@@ -1,4 +1,7 @@
-"""Read requests within limits, and answer errors as Docker's API does: `{"message": ...}`."""
+"""Give the HTTP handlers what they share: their manager, limits on requests, and error answers.
+
+Errors are answered as in Docker's API: `{"message": ...}`.
+"""
 
 import os
 from http import HTTPStatus
@@ -74,8 +77,7 @@ def refusal(error: MeshswarmError) -> Response:
     return JSONResponse({"message": "; ".join(filter(None, parts))}, status_of(error))
 
 
-# --- backend --------------------------------------------------------------------------------------
-# Give the HTTP handlers what they need of their manager.
+# --- the manager behind the handlers --------------------------------------------------------------
 
 LOCAL_ADMIN = Peer(name="(socket)", role=PeerRole.CLIENT, public_key=b"0" * 40)
 """The caller on the Unix socket. No client can have this name, and its key opens no connection."""

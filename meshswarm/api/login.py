@@ -100,8 +100,8 @@ ROUTES = (
 )
 
 
-# --- login page -----------------------------------------------------------------------------------
-# The pages for a browser that is not logged in. Each is complete without other files.
+# --- the pages for a browser that is not logged in ------------------------------------------------
+# Each page is complete without other files.
 
 STYLE = """
 :root { color-scheme: light dark; font: 16px/1.5 system-ui, sans-serif }

@@ -31,8 +31,7 @@ from meshswarm.store.tables import Table
 lazy from meshswarm.store.news import NEWS
 lazy from meshswarm.store.versions import UPGRADE_FIRST
 
-# --- attempts -------------------------------------------------------------------------------------
-# A client's attempts at one request: manager after manager, until one answers.
+# --- the attempts at one request ------------------------------------------------------------------
 
 PATIENCE_S = 10.0
 """The time for which a request is sent to one manager after the other before it fails."""
@@ -233,8 +232,7 @@ def denied(managers: Sequence[str]) -> Denied:
     )
 
 
-# --- manager calls --------------------------------------------------------------------------------
-# Send a client's requests to one manager after the other, until one answers.
+# --- calls and streams ----------------------------------------------------------------------------
 
 
 class ManagerCalls:
@@ -320,8 +318,7 @@ class ManagerCalls:
                 return
 
 
-# --- known tables ---------------------------------------------------------------------------------
-# Find out which tables the managers know.
+# --- the tables that the managers know ------------------------------------------------------------
 
 MARKS = frozendict(knows_fetched=True, knows_vitals=True, knows_problems=True)
 """Part of each request for rows. Without it, managers take the client for one before 0.6."""

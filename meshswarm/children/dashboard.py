@@ -86,8 +86,7 @@ def _results(order: Order) -> Iterator[tuple[str, object]]:
         )
 
 
-# --- buttons --------------------------------------------------------------------------------------
-# Map the buttons of `api.dashboard.verbs` to actions. The page shows their progress.
+# --- the actions behind the buttons of `api.dashboard.verbs` --------------------------------------
 
 
 async def restore(client: Client, name: str) -> None:
@@ -169,8 +168,7 @@ def actions_for(
     }
 
 
-# --- forecasts ------------------------------------------------------------------------------------
-# `simulate --kill` and `simulate --drain`, with the values that the dashboard draws.
+# --- the forecasts of `simulate --kill` and `simulate --drain` ------------------------------------
 
 MAX_ROWS = 40
 """The number of slots in a chart, the worst first. The others are counted."""
@@ -245,8 +243,7 @@ def outcome(found: Forecast, rows: Collection[SlotRow]) -> dict[str, object]:
     }
 
 
-# --- log search -----------------------------------------------------------------------------------
-# Find the last lines of some logs that contain a text.
+# --- the search in logs ---------------------------------------------------------------------------
 
 
 async def search(client: Client, order: Mapping[str, Any], tell: Tell) -> dict[str, object]:
@@ -269,8 +266,7 @@ async def search(client: Client, order: Mapping[str, Any], tell: Tell) -> dict[s
     }
 
 
-# --- pasted stack ---------------------------------------------------------------------------------
-# `plan` and `deploy` for a Compose file that was pasted into the dashboard.
+# --- `plan` and `deploy` for a pasted Compose file ------------------------------------------------
 
 
 def plan(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]:

@@ -150,8 +150,7 @@ async def status(_: Client, view: View) -> Listing:
     return status_rows(view, max(now_ms(), view.clock_ms))
 
 
-# --- rows -----------------------------------------------------------------------------------------
-# Make the rows of `alert ls` and `alert status`. Pure. The keys of rows are the JSON contract.
+# --- rows, whose keys are the JSON contract (pure) ------------------------------------------------
 
 
 def receivers(view: View, now_ms: int) -> Listing:

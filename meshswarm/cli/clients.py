@@ -36,8 +36,7 @@ from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.clients import end, id_of, new_certificate, new_token
 lazy from meshswarm.cli.services.update import spec_edits
 
-# --- credentials ----------------------------------------------------------------------------------
-# `meshswarm client token|certificate|credentials|logout`: logins of clients over HTTP.
+# --- logins over HTTP: `token`, `certificate`, `credentials` and `logout` -------------------------
 
 Name = Annotated[
     str,
@@ -204,7 +203,7 @@ async def _member_id(client: Client, name: str) -> NodeId:
     raise NotFound(f"there is no client {name}", hint=f"meshswarm client add {name} --role view")
 
 
-# --- commands -------------------------------------------------------------------------------------
+# --- clients and their keys -----------------------------------------------------------------------
 
 app = typer.Typer(no_args_is_help=True, help="Manage who may use the cluster.")
 

@@ -277,8 +277,8 @@ def _on_terminal(options: Options, width: int) -> Show:
     return show
 
 
-# --- lines ----------------------------------------------------------------------------------------
-# Format events for a terminal: time, object and event. Long texts are wrapped below themselves.
+# --- lines for a terminal: time, object and event -------------------------------------------------
+# Long texts are wrapped below themselves.
 
 NAME_MAX = 32
 """A longer name moves its text to the right."""

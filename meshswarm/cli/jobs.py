@@ -207,9 +207,7 @@ def rm(
     act(options_of(ctx, output), action, "meshswarm job ls")
 
 
-# --- rows -----------------------------------------------------------------------------------------
-# Make the rows of `meshswarm job` from a view. Pure. The keys of rows are the JSON contract.
-#
+# --- rows, whose keys are the JSON contract (pure) ------------------------------------------------
 # `job ls` has name, stack, trigger, state, paused, last_run, last_exit_code and next_fire. `job
 # history` has name, number, phase, exit_code, trigger, scheduled, started_at, ended_at and message.
 # Both have more keys. No key is ever renamed or removed.

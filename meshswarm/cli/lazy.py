@@ -249,9 +249,7 @@ def _choose(ctx: typer.Context, _: object, named: str | None) -> None:
         ctx.obj = evolve(ctx.obj, context=file_named(named))
 
 
-# --- arguments ------------------------------------------------------------------------------------
-# Adapt the parameters that typer makes: plain names in the help, and values without pydantic.
-#
+# --- parameters: plain names in the help, and values without pydantic -----------------------------
 # typer loads pydantic to convert even a value that is absent, which costs each command a fifth of
 # its time and each node 9 MiB. So values that are plainly valid are converted here. All others go
 # to typer, which also words every refusal.

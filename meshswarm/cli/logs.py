@@ -1,4 +1,4 @@
-"""Define the options of the commands for logs, and print the lines."""
+"""`meshswarm logs`, and the options and printing that all commands for logs share."""
 
 import asyncio
 import re
@@ -172,8 +172,7 @@ def request_of(
     )
 
 
-# --- commands -------------------------------------------------------------------------------------
-# `meshswarm logs`: print the output of services, tasks, stacks and jobs.
+# --- `meshswarm logs` -----------------------------------------------------------------------------
 
 
 def logs(

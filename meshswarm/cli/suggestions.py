@@ -3,10 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-# --- suggestions ----------------------------------------------------------------------------------
-# Suggest a command for an unknown one: words of Swarm and Compose, and commands of other groups.
-#
-# Pure.
+# --- suggestions: words of Swarm and Compose, and commands of other groups ------------------------
 
 MAX_TOLD = 4
 """The number of commands with the same name that are suggested."""
@@ -233,8 +230,7 @@ def _paths(path: str, tree: Mapping[str, object]) -> Iterator[str]:
             yield f"{path} {name}"
 
 
-# --- help groups ----------------------------------------------------------------------------------
-# Sort the commands into the groups of `meshswarm --help`.
+# --- the groups of `meshswarm --help` -------------------------------------------------------------
 
 GROUPS = {
     "Every day": "up down ps logs exec run restart stop start scale rollback ls",

@@ -317,9 +317,7 @@ def _without_waits(spec: ServiceSpec, scheduled: set[str], section: Section) -> 
     return evolve(spec, depends_on=waits)
 
 
-# --- pasted ---------------------------------------------------------------------------------------
-# Read a Compose file that was pasted into the dashboard.
-#
+# --- a file that was pasted into the dashboard ----------------------------------------------------
 # Such a file has no project folder and no environment. It must get neither from the manager that
 # reads it, so every other file is refused, and its variables are those that were pasted with it.
 

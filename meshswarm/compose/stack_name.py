@@ -1,4 +1,4 @@
-"""Determine a stack's name."""
+"""Determine a stack's name, and withhold the files of a folder's default stack from the others."""
 
 import posixpath
 import re
@@ -80,9 +80,7 @@ def _names_in(file: ComposeFile) -> list[yaml_source.Entry]:
     return [entry for entry in names if getattr(entry.value, "value", "") is not None]
 
 
-# --- default stack --------------------------------------------------------------------------------
-# Keep the variables and secrets of a folder's default stack from its other stacks.
-#
+# --- the variables and secrets of the default stack -----------------------------------------------
 # With `--env-file`, one folder is several stacks, such as production and staging. Whoever may run
 # commands in staging can read all files that were sent to it.
 

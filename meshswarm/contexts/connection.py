@@ -89,9 +89,7 @@ def _route_to(cluster_id: str) -> AbstractContextManager[Callable[[str], str]]:
     return route_to(cluster_id)
 
 
-# --- known managers -------------------------------------------------------------------------------
-# Keep the addresses of a cluster's present managers, which may differ from those in a context.
-#
+# --- the present managers, which may differ from those in a context -------------------------------
 # Managers come and go, and nobody edits the contexts of all users. So a command asks one manager
 # for the others, and keeps the answer for some time. If no manager answers, the context counts.
 

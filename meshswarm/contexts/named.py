@@ -91,8 +91,7 @@ def check_name(name: str) -> None:
         raise Invalid(f"not a valid name for a context: {error}") from error
 
 
-# --- text -----------------------------------------------------------------------------------------
-# Write settings as TOML: one section, and the whole file of a client context.
+# --- settings as TOML -----------------------------------------------------------------------------
 
 
 def toml_section(name: str, values: Mapping[str, object]) -> str:

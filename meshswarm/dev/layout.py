@@ -1,4 +1,4 @@
-"""The files of a dev cluster, all in one data directory.
+"""The files of a dev cluster, all in one data directory, and what its nodes leave on the host.
 
 client.toml client.key     how clients reach the cluster
 supervisor.json            the process that runs the nodes; dev.lock is its claim
@@ -281,8 +281,7 @@ def _records() -> Iterator[list[Path]]:
         raise MeshswarmError(f"cannot write: {error.strerror}", where=str(file)) from error
 
 
-# --- hosts ----------------------------------------------------------------------------------------
-# End what a node has started on its host: processes, containers and networks.
+# --- ending the processes, containers and networks that a node has started ------------------------
 
 ENGINE_CALLS = 8
 """The number of containers that are ended at the same time."""

@@ -189,8 +189,7 @@ def _environment() -> dict[str, str]:
     return kept | ({"MESHSWARM_AGENT_DOCKER_HOST": engine} if engine else {})
 
 
-# --- dashboard ------------------------------------------------------------------------------------
-# Give a dev cluster one address for its dashboard, which outlives the loss of any node.
+# --- one address for the dashboard, which outlives the loss of any node ---------------------------
 
 
 @asynccontextmanager

@@ -258,8 +258,7 @@ def _check_secrets(secrets: tuple[str, ...], *, is_allowed: bool) -> None:
         raise Conflict(secrets_in_words(secrets), hint=hint)
 
 
-# --- execution ------------------------------------------------------------------------------------
-# Collect the output of a command that runs in a task.
+# --- the output of a command in a task ------------------------------------------------------------
 
 OUTPUT_BYTES_MAX = 64 << 20
 """The most output of a command that is kept in memory."""
@@ -306,11 +305,9 @@ async def communicate(pipe: RemotePipe, stdin: bytes) -> ExecResult:
     return ExecResult(exit_code=pipe.exit_code, stdout=stdout, stderr=stderr)
 
 
-# --- streams --------------------------------------------------------------------------------------
-# Turn work that delivers values into iterators that a program may leave at any time.
-#
-# The work runs in a task of the connection. A task group inside a generator would cancel the
-# program's own code when the work fails (PEP 789).
+# --- iterators that a program may leave at any time -----------------------------------------------
+# The work that delivers their values runs in a task of the connection. A task group inside a
+# generator would cancel the program's own code when the work fails (PEP 789).
 
 type Put[T] = Callable[[T], Awaitable[None]]
 

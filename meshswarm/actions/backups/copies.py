@@ -1,4 +1,4 @@
-"""Gather the copies of all nodes, find those that a user means, and delete single ones."""
+"""Gather the copies of all nodes, find or delete one, and return to a former primary's data."""
 
 import asyncio
 from collections.abc import Sequence
@@ -135,8 +135,6 @@ async def remove(client: Client, copy: Copy) -> None:
 
 
 # --- failback -------------------------------------------------------------------------------------
-# Return to the data that a former primary has retained.
-#
 # A takeover needs the present primary to stop its tasks. If that one is lost too, the data comes
 # back by a restore.
 

@@ -140,8 +140,7 @@ async def _packed(
     return evolve(build.recipe, dockerfile=name)
 
 
-# --- buildx ---------------------------------------------------------------------------------------
-# Build with `docker buildx`, for the attributes that the engine's API does not take.
+# --- docker buildx, for the attributes that the engine's API does not take ------------------------
 
 VERSION_S = 30.0
 """How long `docker buildx version` may take."""
@@ -248,8 +247,7 @@ async def build_with_buildx(build: Build, show: Callable[[str], None]) -> None:
         raise MeshswarmError(f"docker buildx ended with code {code}", details=list(output.tail))
 
 
-# --- on node --------------------------------------------------------------------------------------
-# Have a node build an image: send the context over the mesh, and show the node's output.
+# --- a build on a node, which gets the context over the mesh --------------------------------------
 
 PIECE_BYTES = 256 << 10
 PIECES_IN_FLIGHT = 4

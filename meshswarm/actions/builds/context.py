@@ -27,9 +27,6 @@ from meshswarm.compose.convert.build_specs import Build
 from meshswarm.errors import Invalid
 from meshswarm.features.builds.agent.dockerfile import copied_by
 
-# --- context --------------------------------------------------------------------------------------
-# Read a build's Dockerfile, and pack its context as a tar archive.
-
 ADDED_DOCKERFILE = ".meshswarm.Dockerfile"
 """The name in the archive of a Dockerfile that is not among the files of the context."""
 
@@ -217,8 +214,7 @@ def _of_root(entry: tarfile.TarInfo) -> tarfile.TarInfo:
     return entry
 
 
-# --- sources --------------------------------------------------------------------------------------
-# Compute a digest of everything that goes into a build, to notice later that it has changed.
+# --- the digest of a build's sources, to notice later that they have changed ----------------------
 
 SETTLED_S = 2.0
 """How old a file must be before its times are trusted. Some file systems count whole seconds."""

@@ -136,8 +136,7 @@ async def _built(builder: OnClient | OnNode, build: Build, platform: str, tell: 
     return image_id
 
 
-# --- node choice ----------------------------------------------------------------------------------
-# Choose the node that builds, also for a client whose engine has another processor.
+# --- the node that builds, also for a client whose engine has another processor -------------------
 
 BUILDER_TABLES = (Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS)
 """The tables that `choose_builder` reads."""

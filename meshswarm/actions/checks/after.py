@@ -1,4 +1,4 @@
-"""Warn of what the state after a change means for volumes, ports, names and settings. Pure."""
+"""Warn of what a change means for volumes, ports, names, settings and capacity. Pure."""
 
 from collections.abc import Collection, Iterable, Sequence
 
@@ -146,9 +146,6 @@ def _warn_of_first(found: Sequence[str], others: str, tell: Tell) -> None:
     if len(found) > MAX_WARNINGS:
         tell(warning(f"{len(found) - MAX_WARNINGS} more {others}"))
 
-
-# --- crowding -------------------------------------------------------------------------------------
-# Warn before a deploy takes the capacity that other services or their standbys need.
 
 MOST_REPLICAS = 1_000
 """In a larger cluster the forecast takes seconds, so only `plan` makes it."""

@@ -220,8 +220,7 @@ def written_together(spec: ServiceSpec) -> list[str]:
     ]
 
 
-# --- empty volumes --------------------------------------------------------------------------------
-# Find the volumes with which a rollback would start a service although their data is gone.
+# --- volumes whose data is gone when a rollback starts their service ------------------------------
 
 EMPTY_VOLUME_TABLES = (Table.SERVICES, Table.HELD_VOLUMES, Table.VOLUME_SETS)
 

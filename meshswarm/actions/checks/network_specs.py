@@ -1,4 +1,7 @@
-"""Fit the networks and ports of new specs to the cluster that gets them. Pure."""
+"""Fit the networks and ports of new specs to the cluster that gets them. Pure.
+
+A deploy whose new network settings could not take effect is refused before a task is stopped.
+"""
 
 import ipaddress
 from collections.abc import Iterable, Iterator, Sequence
@@ -71,15 +74,13 @@ def as_known(view: View, before: ServiceSpec, after: ServiceSpec) -> ServiceSpec
     return evolve(after, task=evolve(after.task, networks=tuple(networks)))
 
 
-# --- network changes ------------------------------------------------------------------------------
-# Refuse a deploy whose new network settings could not take effect, before a task is stopped.
-#
+# --- changes of a network's settings --------------------------------------------------------------
 # A node makes a network with other settings beside the old one, and services move there one by one.
 # With overlapping address ranges an engine cannot have both networks. Then all containers must
 # leave the old network first, and a rollout that keeps some of them running would stop halfway.
 #
 # A network that spans hosts keeps its subnet, and all hosts must agree on its settings. So it
-# changes only while it has no tasks, as does a network that begins or ceases to span hosts. Pure.
+# changes only while it has no tasks, as does a network that begins or ceases to span hosts.
 
 
 def exclusive_changes(view: View, stack: StackSpec) -> dict[str, str]:

@@ -358,8 +358,7 @@ async def statuses_of(client: Client, view: View) -> dict[NodeId, EntryStatus]:
     return {node_id: task.result() for node_id, task in asked.items()}
 
 
-# --- default tls ----------------------------------------------------------------------------------
-# Fit the HTTPS that a route gets by default to the cluster that runs it. Pure.
+# --- the HTTPS that a route gets by default (pure) ------------------------------------------------
 
 _RESOLVER = ".tls.certresolver"
 

@@ -301,8 +301,7 @@ def _check_connection(peer: PeerFacts) -> Iterator[Finding]:
         yield error("ports", what, peer.name, f"ufw allow {port}/tcp")
 
 
-# --- engine checks --------------------------------------------------------------------------------
-# Judge the container engine and the cgroups of a host. Pure.
+# --- the container engine and cgroups -------------------------------------------------------------
 
 ROOTLESS = "unix:///run/user/"
 

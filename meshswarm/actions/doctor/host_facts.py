@@ -199,8 +199,7 @@ class Question[T]:
         return self._found[0] if self._found else NoAnswer(self._limit_s)
 
 
-# --- gather engine --------------------------------------------------------------------------------
-# Ask the container engine of this host for its version and its warnings.
+# --- the engine's version and warnings ------------------------------------------------------------
 
 UNIX = "unix://"
 USUAL = USUAL_SOCKET

@@ -310,8 +310,7 @@ def _on_disk(files: RepositoryFiles, build: Build) -> Build:
     return placed
 
 
-# --- reading --------------------------------------------------------------------------------------
-# Find out what a commit has for one stack, without a cluster.
+# --- what a commit has for one stack, found without a cluster -------------------------------------
 
 _UNORDERED = {
     StackSpec: ("services", "jobs", "configs", "secrets"),

@@ -173,8 +173,7 @@ def _with_images_of(earlier: StackSpec, stack: StackSpec) -> StackSpec:
     return with_services(stack, pinned)
 
 
-# --- builds ---------------------------------------------------------------------------------------
-# Give a stack from a repository the images of its commit, and build those that are missing.
+# --- the images of a commit -----------------------------------------------------------------------
 
 LAST_LINES = 20
 """How many lines of output an error gets if the engine names no failing step."""

@@ -240,8 +240,7 @@ async def webhook_urls(client: Client, source: str, tell: Tell) -> list[str]:
     return list(dict.fromkeys(port.origin + HOOKS + source for port in ports if port.origin))
 
 
-# --- sync wait ------------------------------------------------------------------------------------
-# Wait until the leader has polled a source, and each of its stacks has an outcome.
+# --- waiting until the leader has polled a source, and each stack has an outcome ------------------
 
 _ERRORS = {
     SyncOutcome.FAILED: MeshswarmError,

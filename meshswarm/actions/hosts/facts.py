@@ -1,4 +1,4 @@
-"""Look at a host, without changing it."""
+"""Look at a host without changing it, and list the programs that it needs."""
 
 import base64
 import re
@@ -24,8 +24,7 @@ from meshswarm.actions.hosts.layout import (
 from meshswarm.agent.runtimes.docker.engine.cli_settings import is_snap
 from meshswarm.errors import Invalid
 
-# --- packages -------------------------------------------------------------------------------------
-# List the programs that a host needs, with their packages on the systems that we know.
+# --- the programs that a host needs, and their packages -------------------------------------------
 
 
 @frozen
@@ -69,7 +68,7 @@ def docker_package(installer: str, system: str) -> str | None:
     return {"fedora": "moby-engine", "amzn": "docker"}.get(system.partition(" ")[0])
 
 
-# --- facts ----------------------------------------------------------------------------------------
+# --- what a host has ------------------------------------------------------------------------------
 
 SCRIPT = rf"""set +e
 has() {{ command -v "$1" >/dev/null; }}

@@ -23,8 +23,7 @@ from meshswarm.reports.managers import LAG_MAX
 from meshswarm.store.versions import too_old
 from meshswarm.store.view import Table, View
 
-# --- health ---------------------------------------------------------------------------------------
-# Judge whether a node works, and whether the cluster can do without it for a restart.
+# --- whether a node works, and the cluster can spare it -------------------------------------------
 
 LOOK_S = 0.3
 
@@ -136,8 +135,7 @@ async def until_working(
         await asyncio.sleep(LOOK_S)
 
 
-# --- checks ---------------------------------------------------------------------------------------
-# Find in the facts of hosts what would fail later, before anything is changed.
+# --- what would fail later, found before anything is changed --------------------------------------
 
 MACHINES = ("x86_64", "aarch64")
 

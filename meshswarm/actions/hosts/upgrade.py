@@ -163,8 +163,7 @@ def how_to_go_back(lines: Sequence[str]) -> str:
     return "\n       ".join([f"{again}.", limit, back, *reversed(lines)])
 
 
-# --- lost rights ----------------------------------------------------------------------------------
-# Say what the keys, git sources and database clients of release 0.6 lose by an upgrade.
+# --- what the keys, git sources and database clients of release 0.6 lose --------------------------
 
 
 def lost_rights(view: View) -> Iterator[str]:

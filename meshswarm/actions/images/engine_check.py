@@ -157,8 +157,7 @@ def own_copies(names: list[str]) -> dict[str, EngineCopy]:
         engine.close()
 
 
-# --- look alikes ----------------------------------------------------------------------------------
-# Tell apart the images that share a name: in the cluster, and in engines. Pure.
+# --- images that share a name, in the cluster and in engines (pure) -------------------------------
 
 
 @frozen(kw_only=True)

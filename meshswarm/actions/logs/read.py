@@ -290,8 +290,7 @@ class _Reader:
                 await self._deliver(lines)
 
 
-# --- kept -----------------------------------------------------------------------------------------
-# Find and read the logs that nodes keep of removed tasks.
+# --- the logs that nodes keep of removed tasks ----------------------------------------------------
 
 ANSWER_S, ASKED_TOGETHER = 5.0, 32
 

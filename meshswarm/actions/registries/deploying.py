@@ -1,4 +1,4 @@
-"""Give the specs of a deploy or an update their digests, and report what went wrong."""
+"""Give the specs of a deploy or an update their digests, and store the logins of registries."""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -197,7 +197,6 @@ async def _hint(client: Client, tag: Unresolved) -> str:
 
 
 # --- logins ---------------------------------------------------------------------------------------
-# Check a login against its registry, and store it in the cluster.
 
 
 async def check_login(

@@ -40,11 +40,10 @@ from meshswarm.store.lookups.stack_revisions import revisions_of
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import Table, View
 
-# --- data images ----------------------------------------------------------------------------------
-# Keep the image of a service with data, since a newer one may convert that data.
-#
-# The whole tag is kept within the stack, so that a worker or migration never gets other code than
-# the service whose data it shares.
+# --- the images of services with data -------------------------------------------------------------
+# Such a service keeps its image, since a newer one may convert the data. The whole tag is kept
+# within the stack, so that a worker or migration never gets other code than the service whose data
+# it shares.
 
 DATA_IMAGE_TABLES = (
     Table.NODES,
@@ -121,7 +120,7 @@ def _record() -> Path:
     return state_home() / "pulled-images.json"
 
 
-# --- resolving ------------------------------------------------------------------------------------
+# --- from tags to digests -------------------------------------------------------------------------
 
 TABLES = (Table.NODES, Table.SERVICES, Table.JOBS, Table.IMAGES)
 

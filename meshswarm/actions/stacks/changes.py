@@ -26,9 +26,6 @@ from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.lookups.stopped import is_stopped, started
 from meshswarm.store.view import View
 
-# --- changes --------------------------------------------------------------------------------------
-# Describe what a deploy changes in a stack, before or during the deploy. Pure.
-
 MAX_CHANGES = 6
 """The number of changes of a service that are described. The others are counted."""
 
@@ -179,8 +176,7 @@ def _listed(names: set[str]) -> str:
     return ", ".join(sorted(names))
 
 
-# --- revision changes -----------------------------------------------------------------------------
-# Describe the differences between two revisions of a stack. Pure.
+# --- the differences between two revisions --------------------------------------------------------
 
 
 @frozen(kw_only=True)

@@ -54,8 +54,7 @@ from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.streams import streamed
 from meshswarm.store.view import View
 
-# --- stack plan -----------------------------------------------------------------------------------
-# Plan a deploy service by service, as values for people and programs. Pure.
+# --- the plan for each service, as values for people and programs (pure) --------------------------
 
 ACTIONS = {"created": "create", "removed": "remove"}
 """The planned action for each effect that the cluster reports. All other effects mean a change."""
@@ -224,7 +223,7 @@ def _tasks(forecast: ServiceForecast) -> tuple[PlannedTask, ...]:
     return (*moved, *waiting)
 
 
-# --- dry run --------------------------------------------------------------------------------------
+# --- the deploy on a copy of the state ------------------------------------------------------------
 
 
 @frozen(kw_only=True)

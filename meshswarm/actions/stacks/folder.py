@@ -1,4 +1,4 @@
-"""Find the stack that commands mean in the working directory."""
+"""Find the stack that commands mean in the working directory, and keep projects apart."""
 
 import contextlib
 import os
@@ -114,9 +114,7 @@ def _glance(path: Path) -> bytes | None:
     return None if len(text) == _MAX_GLANCE_BYTES or b"\0" in text else text
 
 
-# --- deployed files -------------------------------------------------------------------------------
-# Remember which Compose file this user deployed as which stack.
-#
+# --- which Compose file this user deployed as which stack -----------------------------------------
 # Stacks are named after folders, and two projects may have folders of the same name. Their services
 # may have the same names as well, such as `app` and `db`. Then the second project would replace the
 # first one, and run on its data.

@@ -239,11 +239,9 @@ class _Upload:
         return manifest.digest
 
 
-# --- folder archive -------------------------------------------------------------------------------
-# Read a large file or folder of the project as a tar archive, piece by piece. All calls block.
-#
-# The archive is never stored. It is made once for its digest, and again for the upload. If the two
-# differ, somebody has written to the folder.
+# --- a large file or folder as a tar archive ------------------------------------------------------
+# The archive is read piece by piece, and these calls block. It is never stored, but made once for
+# its digest and again for the upload. If the two differ, somebody has written to the folder.
 
 _TYPES = {
     stat.S_IFREG: tarfile.REGTYPE,

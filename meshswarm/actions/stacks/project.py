@@ -1,4 +1,4 @@
-"""Find and read the Compose files of a project on this host."""
+"""Find and read a project on this host: its Compose files, and the files that a deploy sends."""
 
 import os
 import stat
@@ -86,8 +86,7 @@ def read(path: str) -> bytes | None:
     return data
 
 
-# --- project files --------------------------------------------------------------------------------
-# Find the files of a project that a deploy sends to the cluster, and describe them.
+# --- the files that a deploy sends to the cluster -------------------------------------------------
 
 _KINDS = {stat.S_IFREG: EntryKind.FILE, stat.S_IFDIR: EntryKind.FOLDER}
 

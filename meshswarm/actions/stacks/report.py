@@ -1,4 +1,4 @@
-"""Collect the events of a deploy into one value that says how the deploy ended."""
+"""Collect the events of a deploy into a report: how it ended, and where its services answer."""
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
@@ -37,8 +37,7 @@ from meshswarm.reports.verdict import Verdict
 from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.view import Table, View
 
-# --- addresses ------------------------------------------------------------------------------------
-# Find the addresses at which the services of a stack answer. Pure.
+# --- the addresses at which services answer (pure) ------------------------------------------------
 
 _PUBLISHED = re.compile(r"(?P<ip>.*):(?P<port>\d+)->(?P<inside>\d+/(?P<protocol>\w+))")
 _PATH = re.compile(r"(?<!!)Path(?:Prefix)?\(`([^`]*)`\)")
@@ -157,7 +156,7 @@ def _bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-# --- report ---------------------------------------------------------------------------------------
+# --- the report -----------------------------------------------------------------------------------
 
 APPLIED_TABLES = (Table.STACKS, Table.SERVICES, Table.JOBS)
 """The tables of `Applied.after`."""

@@ -219,10 +219,6 @@ async def roll_back(
     return record.result
 
 
-# --- rollback capacity ----------------------------------------------------------------------------
-# Find out whether the tasks that a rollback with data stops could start again.
-
-
 def lack_for_stack(
     view: View, rows: Collection[VolumeGroup], stack: StackSpec, node_id: NodeId
 ) -> str:

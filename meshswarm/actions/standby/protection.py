@@ -283,8 +283,7 @@ def _has_node(view: View, unit: Unit) -> bool:
     return any(fits(unit, node, UNOCCUPIED, WITHOUT_COMPANY) for node in view.nodes.values())
 
 
-# --- naming ---------------------------------------------------------------------------------------
-# Choose which unnamed volumes a deploy names: those of the services that have a standby.
+# --- names for the unnamed volumes of services that have a standby --------------------------------
 
 
 def can_get_names(spec: ServiceSpec) -> bool:

@@ -1,4 +1,4 @@
-"""Move a volume group, let its standby take over with a greater loss, and wait for its tasks."""
+"""Move a volume group, let its standby take over, and ask the nodes about their copies."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterable
@@ -361,8 +361,7 @@ async def take_over(
     await follow_switch(client, row, "taken over", wait_s, tell)
 
 
-# --- copies ---------------------------------------------------------------------------------------
-# Ask the nodes what only they know: the lag of their copies, and their retained data.
+# --- what only the nodes know: the lag of their copies, and their retained data -------------------
 
 ANSWER_S = 3.0
 """How long a node may take to answer a question."""

@@ -166,8 +166,7 @@ def _node_id(view: View, text: str) -> NodeId:
     return view.find_node(text, to_act=True).id
 
 
-# --- sights ---------------------------------------------------------------------------------------
-# Ask the nodes about a project's containers, or about the content and users of volumes.
+# --- a project's containers, and the content and users of volumes ---------------------------------
 
 MAX_TOGETHER = 16
 """How many nodes are asked at once."""

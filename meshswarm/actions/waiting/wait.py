@@ -1,4 +1,4 @@
-"""Wait for a goal, and report the progress of its slots."""
+"""Wait for a goal, report the progress of its slots, and explain why tasks keep failing."""
 
 import asyncio
 import time
@@ -325,8 +325,7 @@ def _where_to_look(view: View, name: str) -> str:
     return f"meshswarm logs {slot_name(view, failed)}"
 
 
-# --- crash output ---------------------------------------------------------------------------------
-# Explain why tasks keep failing, with the last lines of their output, read from their nodes.
+# --- the last output of tasks that keep failing ---------------------------------------------------
 
 LINES = 3
 """The number of last lines that are shown of a task."""

@@ -117,8 +117,7 @@ def node_button(action: str, label: str, name: str, question: str = "") -> Butto
     )
 
 
-# --- state buttons --------------------------------------------------------------------------------
-# Offer the buttons that depend on more of the state than a service's row: jobs and lost data.
+# --- jobs and lost data, whose buttons need more of the state than a service's row ----------------
 
 
 def job_buttons(view: View, service: Service) -> list[Button]:

@@ -1,4 +1,7 @@
-"""Draw a live page from a scene, and say what has changed since its last drawing. Pure."""
+"""Draw a live page from a scene, and measure the use of resources that it shows.
+
+Drawing is pure, and also says what has changed since the page's last drawing.
+"""
 
 import asyncio
 import re
@@ -179,8 +182,7 @@ def drawing_of(top: Markup, html: str | None, before: Drawing | None) -> Drawing
     return Drawing(flag=top, content=content, whole=event(content), change=change, parts=parts)
 
 
-# --- measuring ------------------------------------------------------------------------------------
-# Ask the agents for their use of processors and memory, while people look at the dashboard.
+# --- asking the agents for measurements, while people look at the dashboard -----------------------
 
 LEAST_PAUSE_S = 1.0
 OPEN_PAUSE_S = 5.0

@@ -272,8 +272,7 @@ async def _keep_running(work: Callable[[], Awaitable[None]]) -> None:
             await asyncio.sleep(RETRY_S)
 
 
-# --- judging --------------------------------------------------------------------------------------
-# Keep the verdicts of the stacks current while pages are open. A child makes the forecasts.
+# --- the verdicts of the stacks, from a child's forecasts -----------------------------------------
 
 REST = 10
 """How many times as long as the child has worked the next one waits, but at most `KEPT_S`."""

@@ -1,4 +1,4 @@
-"""Answer the requests for the live pages and for their streams."""
+"""Answer the requests for the live pages, for their streams and for the search in logs."""
 
 from typing import Any
 from urllib.parse import urlencode
@@ -135,8 +135,8 @@ ROUTES = (
 )
 
 
-# --- log search -----------------------------------------------------------------------------------
-# Search logs for a text. A child process reads them, so that no log can hold up the manager.
+# --- the search in logs ---------------------------------------------------------------------------
+# A child process reads the logs, so that no log can hold up the manager.
 
 TAIL = 10_000
 """The last lines of each task that a search reads."""

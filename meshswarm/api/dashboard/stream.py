@@ -13,8 +13,7 @@ from meshswarm.api.dashboard.rendering import HEADERS
 from meshswarm.api.exchange import body_of
 from meshswarm.errors import Invalid, MeshswarmError
 
-# --- stream ---------------------------------------------------------------------------------------
-# Write server-sent events, as `static/dashboard.js` reads them.
+# --- events, as `static/dashboard.js` reads them --------------------------------------------------
 
 BEAT_S = 2.0
 """The time between two heartbeats of a stream. A page is not connected after 5 s of silence."""
@@ -51,8 +50,7 @@ class _Stream(StreamingResponse):
                 await self.body_iterator.aclose()
 
 
-# --- posts ----------------------------------------------------------------------------------------
-# Read posted forms, and answer with events while some work goes on (`static/posts.js`).
+# --- posted forms, answered with events while the work goes on (`static/posts.js`) ----------------
 
 MAX_FIELDS = 16
 

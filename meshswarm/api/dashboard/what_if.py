@@ -112,8 +112,7 @@ ROUTES = (
 )
 
 
-# --- chart ----------------------------------------------------------------------------------------
-# Say and draw a forecast, as `children/dashboard.py` reports it. Pure.
+# --- sentences and bars for a forecast of `children/dashboard.py` (pure) --------------------------
 
 Outcome = Mapping[str, Any]
 

@@ -14,9 +14,7 @@ from starlette.responses import Response, StreamingResponse
 from meshswarm.api.exchange import MAX_BODY_BYTES, backend_of, body_of
 from meshswarm.errors import Invalid
 
-# --- bodies ---------------------------------------------------------------------------------------
-# Read JSON bodies by the rules of Go's decoder, which Docker's clients rely on.
-#
+# --- bodies, by the rules of Go's decoder ---------------------------------------------------------
 # Keys match without regard to case, and `null` is the same as a missing key. The result is what
 # Docker would write again: keys in their own spelling, and no empty text, list or map, 0 or false.
 #
@@ -154,8 +152,7 @@ def unknown_fields(paths: list[str]) -> list[str]:
     return [f"unknown fields have no effect: {', '.join(paths[:20])}"] if paths else []
 
 
-# --- replies --------------------------------------------------------------------------------------
-# Write answers in Docker's formats: times, durations, the head of an object, and long lists.
+# --- answers: times, durations, the head of an object, and long lists -----------------------------
 
 SLICE_S = 0.004
 """How long a list is written before the manager's other work gets a turn."""

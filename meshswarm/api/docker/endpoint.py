@@ -20,9 +20,6 @@ from meshswarm.store.lookups.docker_swarm import is_swarm_active
 from meshswarm.store.lookups.names import may_be_chance, too_short
 from meshswarm.store.view import View
 
-# --- endpoint -------------------------------------------------------------------------------------
-# Define an endpoint of Docker's API: its path with and without a version, and its caller.
-
 API_VERSION = "1.47"
 MIN_API_VERSION = "1.24"
 
@@ -109,8 +106,8 @@ def _check_version(request: Request) -> None:
         )
 
 
-# --- query ----------------------------------------------------------------------------------------
-# Read the parameters of a query as Docker does. Unknown parameters are ignored.
+# --- the parameters of a query --------------------------------------------------------------------
+# Unknown parameters are ignored, as in Docker.
 
 _TRUE = ("1", "t", "T", "true", "True", "TRUE")
 _FALSE = ("", "0", "f", "F", "false", "False", "FALSE")
@@ -160,9 +157,7 @@ def instant_ms(request: HTTPConnection, name: str) -> int | None:
     return int(match[1]) * 1_000 + int(f"{match[2] or ''}000"[:3]) or None
 
 
-# --- filters --------------------------------------------------------------------------------------
-# Read the parameter `filters` of a list.
-#
+# --- the parameter `filters` of a list ------------------------------------------------------------
 # A row must match each key. It must match one of the key's values, but all values of a label.
 
 MAX_VALUES = 2_000
@@ -246,8 +241,7 @@ def parse_filters(text: str, known: Collection[str]) -> Filters:
     return Filters(given)
 
 
-# --- lookup ---------------------------------------------------------------------------------------
-# Find an object as Docker does: by its id, by its name, or by the beginning of its id.
+# --- the object that an id, a name or the beginning of an id means --------------------------------
 
 
 def find[Id: str, Row](

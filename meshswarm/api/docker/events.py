@@ -207,8 +207,7 @@ def _line(event: Json) -> bytes:
 ROUTES = (endpoint("GET", "/events", events),)
 
 
-# --- event json -----------------------------------------------------------------------------------
-# Describe the change of a row as the events that Docker has for a swarm. Pure.
+# --- the change of a row as Docker's events (pure) ------------------------------------------------
 
 TYPES = {
     Table.SERVICES: "service",

@@ -149,8 +149,7 @@ ROUTES = (
 )
 
 
-# --- node json ------------------------------------------------------------------------------------
-# Describe a node as Docker does.
+# --- a node as Docker describes it ----------------------------------------------------------------
 
 STATES = {
     NodeState.UNKNOWN: "unknown",

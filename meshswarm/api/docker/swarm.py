@@ -236,8 +236,7 @@ ROUTES = (
 )
 
 
-# --- swarm json -----------------------------------------------------------------------------------
-# Describe the cluster as Docker describes a swarm, and read a swarm's settings.
+# --- the cluster and its settings as those of a swarm ---------------------------------------------
 
 WITHOUT_EFFECT = (
     "WARNING: meshswarm answers for this swarm. Its nodes have keys, not certificates. Of the "

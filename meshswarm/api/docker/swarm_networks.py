@@ -274,9 +274,7 @@ def attached_network(view: View, network: SwarmNetwork) -> Json:
     }
 
 
-# --- ingress --------------------------------------------------------------------------------------
-# Show published ports as Swarm's network `ingress`. Pure.
-#
+# --- published ports as Swarm's network `ingress` -------------------------------------------------
 # No container is in this network, since each node forwards published ports by itself. Prometheus
 # joins an address in it with a published port, so the addresses are those of nodes.
 

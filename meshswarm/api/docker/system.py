@@ -1,4 +1,4 @@
-"""Tell clients which versions of the API work here, and describe the host and its swarm."""
+"""Tell clients the versions of the API, the state of the host and swarm, and an image's digest."""
 
 import platform
 import re
@@ -113,8 +113,7 @@ ROUTES = (
 )
 
 
-# --- distribution ---------------------------------------------------------------------------------
-# Name the digest of an image, which Docker's clients then write into a service's spec.
+# --- an image's digest, which Docker's clients then write into a service's spec -------------------
 
 _ERRORS = {AnswerKind.DENIED: Denied, AnswerKind.UNKNOWN_IMAGE: NotFound}
 

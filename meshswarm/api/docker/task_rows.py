@@ -26,9 +26,7 @@ from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
 from meshswarm.network.endpoints import Standing, standing_of
 from meshswarm.store.view import View
 
-# --- task rows ------------------------------------------------------------------------------------
-# Show tasks as Docker's `Task`. Pure.
-#
+# --- tasks ----------------------------------------------------------------------------------------
 # A list may have tens of thousands of tasks, so they are written as text, and the parts that the
 # tasks of a revision share are encoded once.
 
@@ -199,8 +197,7 @@ def _devices(task: Task) -> str:
     return encoded(found)
 
 
-# --- service rows ---------------------------------------------------------------------------------
-# Show a service as Docker's `Service`. Pure.
+# --- services -------------------------------------------------------------------------------------
 
 UPDATE_STATES = {
     RolloutPhase.UPDATING: ("updating", "update in progress"),

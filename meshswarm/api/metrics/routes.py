@@ -136,9 +136,7 @@ async def _pieces(targets: Iterator[Target], turn: asyncio.Lock) -> AsyncIterato
 ROUTES = (Route("/metrics", metrics), Route("/discovery/{role}", discovery))
 
 
-# --- targets --------------------------------------------------------------------------------------
-# List targets for Prometheus' HTTP service discovery. Pure.
-#
+# --- targets for Prometheus' HTTP service discovery (pure) ----------------------------------------
 # Roles, addresses and labels are those of Prometheus' `dockerswarm_sd_config`, so that its rules
 # for relabelling keep working.
 

@@ -1,4 +1,4 @@
-"""List all metrics. The manual's reference is made of this table.
+"""List all metrics, and write them for Prometheus. The manual's reference is made of this table.
 
 Labels name nodes, services, jobs, volumes and receivers, or have a fixed set of values. No label
 names a task, a run or a revision, so the number of series does not grow with time or with replicas.
@@ -38,8 +38,7 @@ from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 
-# --- facts ----------------------------------------------------------------------------------------
-# Gather what one scrape reports, with one look at each task. Pure.
+# --- what one scrape reports, gathered with one look at each task ---------------------------------
 
 
 @frozen
@@ -119,8 +118,7 @@ class Facts:
         )
 
 
-# --- metric ---------------------------------------------------------------------------------------
-# Define a row of the table of metrics, and write such rows in Prometheus' text format.
+# --- a row of the table, and Prometheus' text format ----------------------------------------------
 
 PREFIX = "meshswarm_"
 
@@ -194,7 +192,7 @@ def exposition(metrics: Iterable[Metric], facts: Facts) -> bytes:
     return generate_latest(_Collector(metrics, facts))
 
 
-# --- table ----------------------------------------------------------------------------------------
+# --- the table ------------------------------------------------------------------------------------
 
 
 def _seconds(ms: float | None) -> float | None:

@@ -1,4 +1,4 @@
-"""`meshswarm backup`: enable backups to a repository, make them, list them and try them."""
+"""`meshswarm backup`: enable backups to a repository, make, list, open and try them."""
 
 import re
 from collections.abc import Sequence
@@ -40,8 +40,7 @@ from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import Table, View
 
-# --- backup open ----------------------------------------------------------------------------------
-# `meshswarm backup open`: run a command in a service that runs on a copy of its data.
+# --- `backup open`: a command in a service that runs on a copy of its data ------------------------
 
 SHELL = ("sh", "-c", "command -v bash >/dev/null && exec bash; exec sh")
 
@@ -117,7 +116,7 @@ def open_(
     raise typer.Exit(ask(options_of(ctx), work))
 
 
-# --- backup commands ------------------------------------------------------------------------------
+# --- the other commands ---------------------------------------------------------------------------
 
 app = typer.Typer(
     no_args_is_help=True, help="Back up and restore the cluster's state, data and images."

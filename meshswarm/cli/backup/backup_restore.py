@@ -206,8 +206,7 @@ def _refuse(ctx: typer.Context, parameters: tuple[str, ...], why: str) -> None:
         raise typer.BadParameter(f"this option {why}", param_hint=f"--{given[0]}")
 
 
-# --- backup restore cluster -----------------------------------------------------------------------
-# `meshswarm backup restore --cluster`: begin a cluster from its repository, and fill it.
+# --- `--cluster`: begin a cluster from its repository, and fill it --------------------------------
 
 
 class Rebuilder:

@@ -52,8 +52,7 @@ lazy from meshswarm.node.lifecycle import stored_state
 lazy from meshswarm.node.part_settings import identity_of, own_keys
 lazy from meshswarm.node.start import start_of
 
-# --- cluster backup -------------------------------------------------------------------------------
-# `meshswarm cluster backup`: write the state of the cluster to a file, or check such a file.
+# --- `cluster backup` -----------------------------------------------------------------------------
 
 
 def backup(
@@ -186,8 +185,7 @@ def described(reader: BackupReader, view: View) -> dict[str, object]:
     }
 
 
-# --- cluster restore ------------------------------------------------------------------------------
-# `meshswarm cluster restore`: begin a new cluster on this host with the state of a backup.
+# --- `cluster restore` ----------------------------------------------------------------------------
 
 ORIGIN = "restored-from"
 """The file in the data directory that lets `backup restore --cluster` continue."""

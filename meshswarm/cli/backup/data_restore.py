@@ -213,8 +213,7 @@ def export(options: Options, asked: Asked, path: Path) -> None:
         show_result(options, {"file": str(path), "size_bytes": total})
 
 
-# --- choosing -------------------------------------------------------------------------------------
-# Turn the arguments of `backup restore` and `backup open` into the choice of a copy.
+# --- the copy that the arguments of `backup restore` and `backup open` choose ---------------------
 
 At = Annotated[
     str | None,

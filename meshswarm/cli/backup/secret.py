@@ -20,9 +20,6 @@ lazy from meshswarm.features.backup.keys import (
     BackupSecret,
 )
 
-# --- secret ---------------------------------------------------------------------------------------
-# Get the passphrase or key file of a backup, never from an argument: other users see those.
-
 VARIABLE = "MESHSWARM_BACKUP_PASSPHRASE"
 
 PassphraseFile = Annotated[
@@ -97,8 +94,7 @@ def _asked(*, is_new: bool) -> bytes:
     return os.fsencode(first)
 
 
-# --- login ----------------------------------------------------------------------------------------
-# Read the address, passphrase and login of a repository. No secret is ever an argument.
+# --- the address, passphrase and login of a repository --------------------------------------------
 
 MAX_FILE_BYTES = 64 << 10
 

@@ -104,8 +104,7 @@ def _agrees(name: str) -> bool:
     return sys.stdin.readline(1_000).strip() == name
 
 
-# --- recovery report ------------------------------------------------------------------------------
-# Say what a stopped manager has, what may be missing, and what its recovery does. Pure.
+# --- what a stopped manager has, what may be missing, and what recovery does (pure) ---------------
 
 
 @frozen(kw_only=True)
@@ -238,8 +237,7 @@ def _effects(own: str, others: Sequence[str]) -> Iterable[str]:
         )
 
 
-# --- stopped manager ------------------------------------------------------------------------------
-# Open the data of this host's manager while its node is stopped.
+# --- the data of this host's manager, opened while its node is stopped ----------------------------
 
 
 @frozen

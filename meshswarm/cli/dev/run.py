@@ -1,4 +1,4 @@
-"""Start a dev cluster, in the foreground with its live view or in the background."""
+"""Start a dev cluster in the foreground or in the background, and control it while it runs."""
 
 import asyncio
 import signal
@@ -173,8 +173,7 @@ def _wait_for(supervisor: subprocess.Popen[bytes], files: Layout) -> None:
         time.sleep(POLL_S)
 
 
-# --- control --------------------------------------------------------------------------------------
-# Control a running dev cluster from another terminal, by files and signals.
+# --- control from another terminal, by files and signals ------------------------------------------
 
 ANSWER_S = 10.0
 """The time that a process has to react. A supervisor first ends its nodes."""

@@ -164,8 +164,7 @@ def _confirm(findings: Sequence[Finding]) -> None:
         raise MeshswarmError("nothing was removed")
 
 
-# --- prune plan -----------------------------------------------------------------------------------
-# Choose what `prune` removes from a node, and describe it. Pure.
+# --- what `prune` removes from a node (pure) ------------------------------------------------------
 
 UNUSED, REMOVED, KEPT, FAILED = "unused", "removed", "kept", "failed"
 

@@ -1,4 +1,4 @@
-"""`meshswarm entry`: enable, show and disable the HTTP entry."""
+"""`meshswarm entry`: enable, show and disable the HTTP entry, and keep its DNS records."""
 
 import asyncio
 import ipaddress
@@ -46,8 +46,7 @@ from meshswarm.model.entry import DNS_TTL_S, ENTRY, EntrySettings, floating_addr
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.topics.entry import RenewCertificate
 
-# --- dns ------------------------------------------------------------------------------------------
-# `meshswarm entry dns`: let DNS records follow the nodes that can serve.
+# --- `entry dns` ----------------------------------------------------------------------------------
 
 Provider = Annotated[str | None, typer.Option(metavar="NAME", help="Either cloudflare or rfc2136.")]
 Secret = Annotated[
@@ -128,7 +127,7 @@ def dns(
     show(options, Listing(columns=DOMAIN_COLUMNS, rows=list(map(domain_row, report.domains))))
 
 
-# --- commands -------------------------------------------------------------------------------------
+# --- the other commands ---------------------------------------------------------------------------
 
 LOOK_S = 1.0
 """The time between two looks of `--watch`. Entries report their state outside the log."""

@@ -299,8 +299,7 @@ def _show_after(options: Options, action: Callable[[Client], Awaitable[str]]) ->
     show(options, ask(options, run))
 
 
-# --- add options ----------------------------------------------------------------------------------
-# Define the options of `git add`, and read the files that they name.
+# --- the options of `git add`, and the files that they name ---------------------------------------
 
 
 class SourceRole(Enum):

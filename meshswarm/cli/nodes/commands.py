@@ -1,4 +1,4 @@
-"""`meshswarm node`: run the node of this host, and manage all nodes."""
+"""`meshswarm node` and `rebalance`: run the node of this host, and manage all nodes."""
 
 import asyncio
 import os
@@ -269,8 +269,7 @@ async def nodes_and_managers(client: Client) -> tuple[View, list[Answer]]:
     return view.result(), answers.result()
 
 
-# --- rebalance ------------------------------------------------------------------------------------
-# `meshswarm rebalance`: move tasks to nodes that joined or returned.
+# --- `meshswarm rebalance`: move tasks to nodes that joined or returned ---------------------------
 
 
 def rebalance(

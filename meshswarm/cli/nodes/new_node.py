@@ -1,4 +1,4 @@
-"""Prepare a new node on this host: its name, places and address, and the files of a first node."""
+"""Prepare and start a new node on this host: its name, places, address and first files."""
 
 import errno
 import os
@@ -242,8 +242,7 @@ def add_first_tokens(place: Place, address: str, cluster: str) -> None:
     _tell_context(place.client)
 
 
-# --- start node -----------------------------------------------------------------------------------
-# Start a new node of this host: as a systemd service, or in this terminal.
+# --- the start, as a systemd service or in this terminal ------------------------------------------
 
 SYSTEMD = Path("/run/systemd/system")
 """Exists while systemd manages the host (sd_booted(3))."""

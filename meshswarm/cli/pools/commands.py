@@ -301,8 +301,7 @@ def _down_time(limit_s: float | None) -> str:
     return f"the node's host is deleted after {span(1_000 * limit_s)}"
 
 
-# --- settings -------------------------------------------------------------------------------------
-# Turn the options of `node autoscale` into the settings of a pool.
+# --- from the options to the settings of a pool ---------------------------------------------------
 
 
 @frozen(kw_only=True)

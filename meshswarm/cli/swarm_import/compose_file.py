@@ -9,8 +9,7 @@ from meshswarm.api.docker.specs import shape
 from meshswarm.api.docker.specs.shape import STACK_LABEL
 from meshswarm.compose.resolved.canonical import with_doubled_dollars
 
-# --- service --------------------------------------------------------------------------------------
-# Write Docker's `ServiceSpec` as a service of a Compose file. Pure.
+# --- one service, from Docker's `ServiceSpec` -----------------------------------------------------
 
 Json = dict[str, Any]
 
@@ -211,8 +210,7 @@ def compose_mount(mount: Json, source: str | None) -> Json:
     )
 
 
-# --- stack ----------------------------------------------------------------------------------------
-# Write the services of one stack, with what they refer to, as a Compose file. Pure.
+# --- the file of a stack, with what its services refer to -----------------------------------------
 
 LOOSE = "swarm"
 """The stack of the services that have none in Swarm."""

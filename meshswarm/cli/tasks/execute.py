@@ -332,8 +332,7 @@ async def _talk(pipe: RemotePipe, *, has_input: bool, has_terminal: bool) -> int
     return pipe.exit_code
 
 
-# --- run choice -----------------------------------------------------------------------------------
-# Choose what `meshswarm run` means: a service of this folder's file, or a deployed one.
+# --- what `run` means: a service of this folder's file, or a deployed one -------------------------
 
 RUN_TABLES = (*names.TABLES, Table.TASKS, Table.NODES, Table.REVISIONS)
 

@@ -255,9 +255,7 @@ def drawn(looked: Usage, height: int, interval_s: float) -> RenderableType:
     return Group(*parts)
 
 
-# --- top rows -------------------------------------------------------------------------------------
-# Make rows for nodes, services and tasks from two measurements of each node. Pure.
-#
+# --- rows, from two measurements of each node (pure) ----------------------------------------------
 # Processor time is in percent of one processor, as in `docker stats`. For a node it is in percent
 # of all its processors.
 

@@ -1,4 +1,4 @@
-"""The arguments that many commands take: the names of objects, and this host's node."""
+"""The arguments that many commands take: the names of objects, this host's node, and times."""
 
 import re
 from datetime import UTC, datetime, time, timedelta
@@ -126,8 +126,7 @@ LabelRm = Annotated[
 ]
 
 
-# --- timestamps -----------------------------------------------------------------------------------
-# Parse times that people write: `10m` for ten minutes ago, or a date with its time.
+# --- times as people write them -------------------------------------------------------------------
 
 
 def instant_of(text: str | None, now_ms: int, option: str) -> int | None:

@@ -205,8 +205,7 @@ def plain_table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> list[
     ]
 
 
-# --- yaml documents -------------------------------------------------------------------------------
-# Write objects as YAML that readers of versions 1.1 and 1.2 understand in the same way.
+# --- YAML that readers of versions 1.1 and 1.2 understand in the same way -------------------------
 
 
 class _Dumper(getattr(yaml, "CSafeDumper", yaml.SafeDumper)):  # type: ignore[misc]

@@ -1,4 +1,4 @@
-"""Define the commands. They import the modules that do the work only when they run."""
+"""`meshswarm volume backup`, `restore` and `backups`: save a volume, and put its data back."""
 
 import asyncio
 import io
@@ -231,7 +231,7 @@ def _save(
 
 
 # --- restoring ------------------------------------------------------------------------------------
-# Upload a backup to a staging volume, and let the cluster put it in place of the volume.
+# A backup is uploaded to a staging volume, which the cluster then puts in place of the volume.
 
 STATE_MAGIC = b"meshbak"
 """Begins the files of `cluster backup`, whose module is slow to import."""

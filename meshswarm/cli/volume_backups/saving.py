@@ -1,4 +1,4 @@
-"""Write a new or a kept backup to a file."""
+"""Write a new or a kept backup to a file, and list and remove the backups that nodes keep."""
 
 import asyncio
 import re
@@ -113,8 +113,7 @@ async def _copy(pieces: AsyncGenerator[bytes], file: BinaryIO, name: str) -> tup
     return total, last
 
 
-# --- kept -----------------------------------------------------------------------------------------
-# Ask the nodes for the backups that they keep.
+# --- the backups that nodes keep ------------------------------------------------------------------
 
 ANSWER_S = 30.0
 NODES_AT_ONCE = 16

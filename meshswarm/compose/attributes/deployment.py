@@ -18,8 +18,7 @@ from meshswarm.model.network import EndpointMode
 from meshswarm.model.rollout import FailureAction, UpdateOrder
 from meshswarm.model.service import Mode, RestartCondition
 
-# --- probes ---------------------------------------------------------------------------------------
-# The attributes of health checks: `healthcheck`, and the probes under `x-meshswarm`.
+# --- `healthcheck`, and the probes under `x-meshswarm` --------------------------------------------
 
 MAX_COUNT = 1_000_000
 """The largest number of replicas, retries, attempts or processes."""
@@ -110,8 +109,7 @@ PROBES: Rows = (
 )
 
 
-# --- deployment -----------------------------------------------------------------------------------
-# The attributes under `deploy`: number of tasks, resources, restarts, placement and rollouts.
+# --- `deploy`: number of tasks, resources, restarts, placement and rollouts -----------------------
 
 DEPLOY: Rows = (
     yes(
@@ -323,8 +321,7 @@ OWN_STACK: Rows = (
 )
 
 
-# --- published ports ------------------------------------------------------------------------------
-# The attributes of a published port in its long form.
+# --- a published port in its long form ------------------------------------------------------------
 
 PORT: Rows = (
     yes("target", whole(1, 65535), "The port of the container"),

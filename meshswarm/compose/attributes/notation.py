@@ -7,9 +7,6 @@ from attrs import evolve, frozen
 
 from meshswarm.compose.attributes.located_value import Shape
 
-# --- attribute ------------------------------------------------------------------------------------
-# A row of the attribute table: one Compose attribute, and whether it is supported.
-
 
 class Support(Enum):
     """How an attribute is supported."""
@@ -67,8 +64,7 @@ Table = Mapping[str, Attribute]
 """All attributes, by their paths."""
 
 
-# --- notation -------------------------------------------------------------------------------------
-# Functions to write the rows of the attribute table.
+# --- functions to write the rows ------------------------------------------------------------------
 
 Rows = tuple[Attribute, ...]
 

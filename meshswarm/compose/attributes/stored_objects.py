@@ -6,9 +6,6 @@ from meshswarm.compose.attributes.value_types import flag, list_of, text, writte
 from meshswarm.compose.convert import build_specs, files, networks
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
 
-# --- stored objects -------------------------------------------------------------------------------
-# The attributes of objects that outlive tasks: volumes, networks, configs and secrets.
-
 VOLUME: Rows = (
     yes("name", text, "The name in the engine; default: STACK_VOLUME", empty_is_unset=True),
     yes(
@@ -146,8 +143,7 @@ SECRET: Rows = (
 )
 
 
-# --- build ----------------------------------------------------------------------------------------
-# The attributes under `build`.
+# --- the attributes under `build` -----------------------------------------------------------------
 
 BUILD: Rows = (
     yes("context", text, "The folder or repository with the sources"),

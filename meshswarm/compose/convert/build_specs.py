@@ -1,4 +1,4 @@
-"""Turn the `build` attributes of services and jobs into `Build` values."""
+"""Turn the `build` attributes of services and jobs into `Build` values, and read their images."""
 
 import posixpath
 from collections.abc import Mapping
@@ -12,8 +12,7 @@ from meshswarm.compose.resolved import values as resolved_values
 from meshswarm.model.build import Recipe
 from meshswarm.model.stack import StackSpec
 
-# --- image builds ---------------------------------------------------------------------------------
-# Read the values under `build`, and the name and pull policy of a service's image.
+# --- the values under `build`, and the name and pull policy of an image ---------------------------
 
 POLICY = "build"
 """The `pull_policy` of an image that no registry has."""
@@ -112,7 +111,7 @@ def pull_policy(service: Section) -> str:
     return f"every_{parse_text.duration(policy.removeprefix('every_')):.0f}s"
 
 
-# --- build specs ----------------------------------------------------------------------------------
+# --- to `Build` values ----------------------------------------------------------------------------
 
 
 @frozen(kw_only=True)

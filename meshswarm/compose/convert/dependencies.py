@@ -1,4 +1,4 @@
-"""Read `depends_on`, and check that each dependency can be met."""
+"""Read `depends_on` and `profiles`: which services are deployed, and in which order they start."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
@@ -219,7 +219,7 @@ def _ending(wait: Wait, key: str, section: Section, spec: ServiceSpec) -> Servic
 
 
 # --- profiles -------------------------------------------------------------------------------------
-# Choose the services to deploy: those without `profiles`, and those of a chosen profile.
+# The services without `profiles` are deployed, and those of a chosen profile.
 
 ALL = "*"
 """The profile name that chooses every service."""
@@ -256,8 +256,7 @@ def profiles_of(service: yaml_source.Node) -> tuple[str, ...]:
     return ()
 
 
-# --- written paths --------------------------------------------------------------------------------
-# Let the readers of a path start before the service that writes it, as with Compose.
+# --- paths whose readers may start before their writer, as with Compose ---------------------------
 
 
 def with_made_paths(

@@ -227,9 +227,7 @@ def _of(options: Section | None, key: str, default: Any) -> Any:
     return default if options is None else options.get(key, default)
 
 
-# --- volumes from ---------------------------------------------------------------------------------
-# Give services the volumes of other services (`volumes_from`).
-#
+# --- `volumes_from` -------------------------------------------------------------------------------
 # A service gets the mounts that the other one has in the file. Services with the same volume run on
 # the same node, so both see the same data.
 

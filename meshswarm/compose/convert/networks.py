@@ -153,10 +153,7 @@ def _plain(value: Any) -> Any:
     return list(value) if isinstance(value, tuple) else value
 
 
-# --- links ----------------------------------------------------------------------------------------
-# Read the names by which containers of one project reach each other.
-#
-# They are set by `links`, `expose` and `container_name`.
+# --- names between the containers of a project: `links`, `expose` and `container_name` ------------
 
 _CONTAINER_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
 _PORT = re.compile(r"[0-9]{1,5}(-[0-9]{1,5})?(/(tcp|udp|sctp))?")

@@ -12,9 +12,7 @@ from meshswarm.model.placement import Affinity, Placement, Strategy
 from meshswarm.model.resources import DeviceRequest, Resources
 from meshswarm.model.service import Mode
 
-# --- placements -----------------------------------------------------------------------------------
-# Read where tasks should run: preferences, rules between services, and devices.
-#
+# --- preferences, rules between services, and devices ---------------------------------------------
 # The names in rules are checked against the stack's services. Other names are taken for full names
 # of services in other stacks.
 
@@ -194,8 +192,7 @@ def _device(each_section: Section) -> DeviceRequest | None:
 STRATEGIES = {strategy.value: strategy for strategy in Strategy}
 
 
-# --- resources ------------------------------------------------------------------------------------
-# Read limits and reservations from `deploy.resources` and from older attributes.
+# --- limits and reservations, from `deploy.resources` and from older attributes -------------------
 
 _OLDER = {
     "limits": {"cpus": "cpus", "memory": "mem_limit", "pids": "pids_limit"},

@@ -13,9 +13,7 @@ from meshswarm.model.service import Condition, RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import Mount, MountKind
 
-# --- shared namespaces ----------------------------------------------------------------------------
-# Read `service:NAME` and `container:NAME` in `network_mode`, `pid` and `ipc`.
-#
+# --- `service:NAME` and `container:NAME` in `network_mode`, `pid` and `ipc` -----------------------
 # A service then shares the network, processes or memory of another one. Each of its tasks runs
 # beside the task with the same slot of the other service, and starts after it.
 
@@ -207,9 +205,7 @@ def _unfit(spec: ServiceSpec, owner: ServiceSpec, name: str, shared: str) -> str
     return ""
 
 
-# --- shared folders -------------------------------------------------------------------------------
-# Let services that mount a folder of the project and a part of it see the same files.
-#
+# --- a folder of the project and a part of it, which show the same files --------------------------
 # The part is mounted as a `subpath` of the outer folder's volume. Data that a cluster has already
 # stays in its volume: the names that the cluster knows decide before the Compose file does.
 

@@ -124,9 +124,7 @@ def _end_of_line(text: str, place: int) -> int:
     return len(text) if found is None else found.end()
 
 
-# --- encrypted variables --------------------------------------------------------------------------
-# Read a `.env` that SOPS may have encrypted.
-#
+# --- a `.env` that SOPS may have encrypted --------------------------------------------------------
 # Its encrypted variables get a stand-in for their value, so no attribute can take the plain value
 # by mistake. The file is opened only when a secret asks for a value, or if it also hides the names.
 

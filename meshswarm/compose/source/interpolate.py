@@ -168,8 +168,7 @@ def is_clean(value: str) -> bool:
     return "\0" not in value
 
 
-# --- expansion ------------------------------------------------------------------------------------
-# Replace the variables in a file's values, before the file is merged with others.
+# --- a whole file, before it is merged with others ------------------------------------------------
 
 
 def expanded(node: yaml_source.Node, variables: Variables) -> yaml_source.Node:

@@ -9,9 +9,7 @@ from meshswarm.compose.source import scalars, yaml_source
 from meshswarm.compose.source.yaml_source import Entry, Mapping, Node, Scalar
 from meshswarm.compose.source.yaml_source import Sequence as List
 
-# --- node forms -----------------------------------------------------------------------------------
-# Write a YAML value in another form before it is merged: a list as a mapping, or the other way.
-#
+# --- a list as a mapping, or the other way --------------------------------------------------------
 # The new value has the line and file of the old one.
 
 
@@ -103,10 +101,7 @@ def hosts_of(node: Node) -> Node:
     )
 
 
-# --- older forms ----------------------------------------------------------------------------------
-# Convert other forms of Compose files to the present ones.
-#
-# They are from earlier versions, or from `docker compose config --format json`.
+# --- files of earlier versions, and of `docker compose config --format json` ----------------------
 
 _KEPT = ("volumes", "networks", "configs", "secrets")
 

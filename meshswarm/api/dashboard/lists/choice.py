@@ -1,4 +1,7 @@
-"""Choose a page's model, and give it only the state that the caller may read."""
+"""Choose a page's model, and give it only the state that the caller may read.
+
+The small pages are made here too: events, secrets, users, and how to add a node.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -35,9 +38,6 @@ from meshswarm.reports.wording import Tone
 from meshswarm.store.guards.variables import readable_view
 from meshswarm.store.handlers.services import is_of_job
 from meshswarm.store.persistent_map import Map
-
-# --- cluster --------------------------------------------------------------------------------------
-# The pages of events, secrets and users, and the page on adding a node.
 
 
 def events_page(reading: Reading) -> ListPage:
@@ -125,7 +125,7 @@ def add_node_page(_: Reading) -> ListPage:
     return ListPage(says, [with_ssh, with_token])
 
 
-# --- choice ---------------------------------------------------------------------------------------
+# --- the choice of a page -------------------------------------------------------------------------
 
 LISTS: Mapping[str, Callable[[Reading], ListPage | None]] = {
     "stacks": stacks.stacks_page,

@@ -40,8 +40,7 @@ from meshswarm.reports.event_history import Event
 from meshswarm.reports.wording import Tone
 from meshswarm.store.view import View
 
-# --- host page ------------------------------------------------------------------------------------
-# The page of one host: its answer, curves, tasks and facts.
+# --- the page of one host -------------------------------------------------------------------------
 
 MAX_TASKS = 100
 """The tasks that are listed, those in trouble first."""
@@ -151,8 +150,7 @@ def _facts(scene: Scene, node: Node) -> Iterator[Fact]:
     yield Fact("Version", [about.meshswarm_version])
 
 
-# --- host map -------------------------------------------------------------------------------------
-# The map of hosts: a column for each host, and a tile for each task.
+# --- the map: a column for each host, and a tile for each task ------------------------------------
 
 MAX_SPARSE_HOSTS = 12
 MAX_SPARSE_TILES = 40

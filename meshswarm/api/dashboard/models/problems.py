@@ -1,4 +1,4 @@
-"""Draw the list of problems as sentences: each cause, and below it the apps that it has hit."""
+"""Draw problems as sentences: each cause, the apps that it has hit, and the ways out."""
 
 from collections.abc import Iterator, Sequence
 
@@ -116,10 +116,6 @@ def _lines(view: View, folds: Sequence[Fold]) -> Iterator[Sentence]:
             yield Sentence(Tone.OK, (), f"It has hit {counted(more, 'more app')}.", is_effect=True)
     if more := len(folds[MAX_ON_TOP:]):
         yield Sentence(Tone.OK, (), f"`meshswarm doctor` lists {counted(more, 'more problem')}.")
-
-
-# --- outage ---------------------------------------------------------------------------------------
-# Show the ways out of an outage, as sentences and buttons.
 
 
 def about_ways(ways: Sequence[Remedy]) -> Iterator[Sentence]:

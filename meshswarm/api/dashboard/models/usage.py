@@ -1,4 +1,4 @@
-"""Keep an hour of measurements of processors and memory, and turn them into curves."""
+"""Turn measurements of processors and memory into the curves of a week and of an hour."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -14,8 +14,7 @@ from meshswarm.reports.tasks import busy_cores, task_cores
 from meshswarm.reports.wording import instant
 from meshswarm.store.view import View
 
-# --- week -----------------------------------------------------------------------------------------
-# Draw the points of a week, with marks for releases and takeovers.
+# --- a week, with marks for releases and takeovers ------------------------------------------------
 
 LEAST_WEEK_SPAN_MS = 3_600_000
 
@@ -68,7 +67,7 @@ def week_of(points: Sequence[Point]) -> Week:
     return Week(span=span(span_ms), curves=curves, marks=marks)
 
 
-# --- usage ----------------------------------------------------------------------------------------
+# --- the last hour, whose measurements are kept here ----------------------------------------------
 
 KEPT_MS = 3_600_000
 MAX_SAMPLES = 120

@@ -1,4 +1,7 @@
-"""Read Docker's `ContainerSpec`, which has the values of `shape.with_defaults`."""
+"""Read Docker's `ContainerSpec`, and collect what is wrong with a posted spec or has no effect.
+
+The spec has the values of `shape.with_defaults`.
+"""
 
 import base64
 import json
@@ -262,9 +265,7 @@ def _files(view: View, posted: Json, runtime: RuntimeKind, found: Findings) -> I
             )
 
 
-# --- templates ------------------------------------------------------------------------------------
-# Translate Go's templates in a posted spec into our placeholders. Pure.
-#
+# --- from Go's templates to our placeholders ------------------------------------------------------
 # All values are strings that only the task's node knows. So functions that join strings can be
 # applied here, with the placeholders as their arguments. Conditions and loops cannot.
 
@@ -392,8 +393,7 @@ def _unsupported(words: str) -> BadTemplate:
     )
 
 
-# --- findings -------------------------------------------------------------------------------------
-# Collect what is wrong with a posted spec, and what has no effect.
+# --- what is wrong, and what has no effect --------------------------------------------------------
 
 
 @define

@@ -1,4 +1,4 @@
-"""List the fields of Docker's `ServiceSpec` (API 1.47), and the values that Swarm fills in."""
+"""List the fields of Docker's `ServiceSpec` (API 1.47), Swarm's defaults, and its names and ids."""
 
 import re
 from copy import deepcopy
@@ -184,8 +184,7 @@ def _fill(fields: Json | None, defaults: Json) -> None:
             fields.setdefault(key, value)
 
 
-# --- names ----------------------------------------------------------------------------------------
-# The ids, labels and option names that both directions of the translation share.
+# --- the ids, labels and option names that reading and writing share ------------------------------
 
 STACK_LABEL = "com.docker.stack.namespace"
 

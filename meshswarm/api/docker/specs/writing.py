@@ -227,11 +227,11 @@ def _files(view: View, task: TaskSpec, kind: FileKind) -> list[Json]:
     ]
 
 
-# --- wording --------------------------------------------------------------------------------------
-# Keep where a client's spec differs from the translation of ours, so that it gets its own back.
-#
-# The differences are fields that we lack, defaults that the client left out, and the order and
-# spelling of lists. Each holds only while our spec still has the value that it was noted for.
+# --- the client's own wording ---------------------------------------------------------------------
+# Where a client's spec differs from the translation of ours, the differences are kept, so that the
+# client gets its own spec back. They are fields that we lack, defaults that the client left out,
+# and the order and spelling of lists. Each holds only while our spec still has the value that it
+# was noted for.
 
 
 def wording_of(posted: Json, translated: Json) -> str:
