@@ -336,10 +336,6 @@ def _engine_of(settings: AgentSettings) -> str:
     return settings.docker_host or os.environ.get("DOCKER_HOST", "")
 
 
-# --- runtime choice -------------------------------------------------------------------------------
-# Create the runtimes that a node's settings name.
-
-
 def make_runtimes(
     settings: AgentSettings,
     identity: AgentIdentity,
@@ -383,10 +379,6 @@ def make_runtimes(
     return tuple(made)
 
 
-# --- surroundings ---------------------------------------------------------------------------------
-# Define what an agent gets from its host: clocks, random numbers and threads. The simulator
-# replaces them.
-
 Describe = Callable[
     [Iterable[Runtime], tuple[DeviceOffer, ...], Iterable[str]], Awaitable[NodeDescription]
 ]
@@ -394,8 +386,10 @@ Describe = Callable[
 
 @frozen(kw_only=True)
 class Surroundings:
-    """The clocks, random numbers and threads that an agent uses, and the description of its
-    host."""
+    """The clocks, random numbers and threads that an agent uses, and the description of its host.
+
+    The simulator replaces them.
+    """
 
     wall_ms: Callable[[], int] = wall_ms
     boot_ms: Callable[[], int] = boot_ms

@@ -1,4 +1,7 @@
-"""Describe this host and its symptoms for the node's row in the store."""
+"""Describe this host and its symptoms for the node's row in the store.
+
+The leader judges the symptoms in `control.nodes.conditions`.
+"""
 
 import asyncio
 import logging
@@ -22,8 +25,6 @@ from meshswarm.store.topics.nodes import ReportSymptoms
 
 log = logging.getLogger(__name__)
 
-# --- host facts -----------------------------------------------------------------------------------
-# Describe this host for the node's row in the store.
 
 MAX_ADDRESSES = 16
 """How many addresses of a node are reported; further ones are left out."""
@@ -91,9 +92,6 @@ def _source_towards(address: str, port: int) -> str | None:
         return None
     return name.partition("%")[0]
 
-
-# --- symptoms -------------------------------------------------------------------------------------
-# Report this host's conditions. The leader's verdict is in `control.nodes.conditions`.
 
 LOOK_S = 1.0
 

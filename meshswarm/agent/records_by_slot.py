@@ -1,4 +1,8 @@
-"""Index the records of tasks by slot, and split large changes of them into quick parts. Pure."""
+"""Index the records of tasks that affect each other, and split large changes into parts. Pure.
+
+Tasks affect each other if they are in the same slot, or share a network, processes or memory. The
+index also has the tasks of the HTTP entry, those with `stop_after`, and unassigned ones.
+"""
 
 from collections.abc import Iterator
 
@@ -9,12 +13,6 @@ from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.task import DesiredState
 from meshswarm.store.assignments import Assignment, AssignmentChange
-
-# --- records by slot ------------------------------------------------------------------------------
-# Find the records of tasks that affect each other. Pure, without side effects.
-#
-# These are tasks in the same slot, and tasks that share another one's network, processes or memory.
-# The index also has the tasks of the HTTP entry, those with `stop_after`, and unassigned ones.
 
 Place = tuple[ServiceId, int]
 
@@ -100,9 +98,7 @@ def places_of(records: Records) -> dict[Place, set[TaskId]]:
     return places
 
 
-# --- assignment batches ---------------------------------------------------------------------------
-# Split a large change of a node's assignments into parts that are quickly applied. Pure
-# functions.
+# --- splitting a change of assignments into parts that are quickly applied ------------------------
 
 PART = 10
 """How many tasks one part has."""

@@ -1,4 +1,7 @@
-"""Compute the status that an agent reports of a task, from its record. Pure functions."""
+"""Compute the status that an agent reports of a task, from its record.
+
+The functions are pure, except for `last_line`, which reads the output of an ended task.
+"""
 
 import asyncio
 import logging
@@ -239,8 +242,7 @@ def verdict(record: TaskRecord, held: Held) -> tuple[Health, str]:
     return Health.STARTING if Health.STARTING in known else Health.HEALTHY, ""
 
 
-# --- last line ------------------------------------------------------------------------------------
-# Read the last line that an ended task wrote, so that its status can say why it failed.
+# --- the last line of a task's output, which may say why it failed --------------------------------
 
 MAX_CHARACTERS = 200
 """A status quotes at most this many characters of the line."""

@@ -207,8 +207,7 @@ def tunnel_peers(outlook: Outlook, located: Collection[str] = ()) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-# --- host routes ----------------------------------------------------------------------------------
-# Read the host's routing table, as `ip -json route` lists it.
+# --- the host's routing table, as `ip -json route` lists it ---------------------------------------
 
 Listing = Sequence[Mapping[str, Any]]
 

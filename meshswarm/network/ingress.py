@@ -1,4 +1,4 @@
-"""Decide where one node sends the connections to each port that is published on every node."""
+"""Decide where one node sends the connections to published ports, and which lead to a dead end."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network, collapse_addresses
@@ -200,9 +200,7 @@ def _elsewhere(outlook: Outlook, tasks: Sequence[TaskEndpoint], key: PortKey) ->
             yield node.wire.address, endpoint.host_ports[port.inside]
 
 
-# --- dead ends ------------------------------------------------------------------------------------
-# Find the addresses behind which a task has just ended or was lost. Pure.
-#
+# --- dead ends: the addresses behind which a task has just ended or was lost ----------------------
 # A task that ends in order closes its connections. Those that are still open afterwards will never
 # get an answer: the task was lost or fenced, or its last packets were.
 

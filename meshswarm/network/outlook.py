@@ -152,8 +152,7 @@ class Outlook:
         return peer.wire.address
 
 
-# --- link health ----------------------------------------------------------------------------------
-# Judge the link to each other node by the answers to pings. Pure.
+# --- the health of the links to other nodes, judged by pings --------------------------------------
 
 BURST = 6
 """How many pings a doubted node gets in each round. The others get one."""

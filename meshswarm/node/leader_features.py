@@ -1,4 +1,7 @@
-"""Create the features' parts on a manager. Their work begins when that manager leads."""
+"""Create the features' parts on a manager, and list the methods of agents that it passes on.
+
+The work of the parts begins when that manager leads.
+"""
 
 from functools import partial
 
@@ -8,7 +11,7 @@ from meshswarm.cluster.agents.node_method import NodeMethod
 from meshswarm.cluster.manager_node import ManagerNode
 from meshswarm.cluster.members.witness import LinkWatch, leave_if_unhealthy
 from meshswarm.features.alerts.leader.notifier import Notifier
-from meshswarm.features.autoscale import agent
+from meshswarm.features.autoscale import agent as autoscale
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
 from meshswarm.features.autoscale.leader.sources import sources_of
 from meshswarm.features.backup import access as backup
@@ -17,7 +20,7 @@ from meshswarm.features.backup.leader.session import Session
 from meshswarm.features.backup.leader.source import BackupSource
 from meshswarm.features.backup.restic import FOLDER
 from meshswarm.features.builds import access as builds
-from meshswarm.features.compose_projects import messages
+from meshswarm.features.compose_projects import messages as compose_projects
 from meshswarm.features.disks import access as disks
 from meshswarm.features.entry import access as entry
 from meshswarm.features.entry.leader.address import AddressMover
@@ -27,7 +30,7 @@ from meshswarm.features.git.leader.children import Children, serve_git_keys
 from meshswarm.features.git.leader.poller import GitKeeper
 from meshswarm.features.host_paths import agent as host_paths
 from meshswarm.features.image_updates.leader import keep_images_current
-from meshswarm.features.images import access
+from meshswarm.features.images import access as images
 from meshswarm.features.images.leader import serve_image_directory
 from meshswarm.features.images.reminders import ImageReminders
 from meshswarm.features.kept_logs import agent as kept_logs
@@ -112,20 +115,19 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
     return {"vitals": parts["vitals"], "alerts": notifier.life_signs.run, "links": links.run}
 
 
-# --- node methods ---------------------------------------------------------------------------------
-# List the methods of agents that managers pass on, each with the callers that may use it.
+# --- the methods of agents, each with the callers that may use it ---------------------------------
 
 METHODS: dict[str, NodeMethod] = {
     trial.METHOD: NodeMethod(need=Need(AccessRole.ADMIN, "trying the overlay")),
     **node_method.METHODS,
-    **agent.METHODS,
+    **autoscale.METHODS,
     **backup.METHODS,
     **builds.METHODS,
-    **messages.METHODS,
+    **compose_projects.METHODS,
     **disks.METHODS,
     **entry.METHODS,
     **host_paths.METHODS,
-    **access.METHODS,
+    **images.METHODS,
     **kept_logs.METHODS,
     **standby.METHODS,
     **volume_backups.METHODS,

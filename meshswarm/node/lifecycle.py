@@ -75,8 +75,12 @@ from meshswarm.settings import Settings
 
 log = logging.getLogger("meshswarm.node")
 
-# --- collector ------------------------------------------------------------------------------------
-# Run the garbage collector over frozen objects, which its automatic runs leave out.
+# --- freeing memory -------------------------------------------------------------------------------
+# The automatic runs of the garbage collector leave frozen objects out.
+#
+# glibc keeps freed memory, in up to eight heaps for each core. A node's threads fill each of these
+# heaps with the buffers of images and snapshots. Other C libraries lack glibc's calls for this, and
+# need none.
 
 THAW_S, THAW_GROWTH = 86_400, 1.25
 """The time between two looks at the node's memory, and the growth after which all is inspected."""
@@ -93,12 +97,6 @@ async def collect_frozen() -> None:
             gc.freeze()
             blocks = sys.getallocatedblocks()
 
-
-# --- heap -----------------------------------------------------------------------------------------
-# Give the memory that a node no longer uses back to the host.
-#
-# glibc keeps freed memory, in up to eight heaps for each core. A node's threads fill each of these
-# heaps with the buffers of images and snapshots. Other C libraries lack these calls, and need none.
 
 M_ARENA_MAX = -8
 """The parameter of mallopt(3) for the number of heaps."""
@@ -120,7 +118,7 @@ async def return_free_pages() -> None:
         await calls.run(trim, ctypes.c_size_t(0))
 
 
-# --- lifecycle ------------------------------------------------------------------------------------
+# --- running a node -------------------------------------------------------------------------------
 
 LOG_FORMAT = "%(levelname)s %(name)s %(message)s"
 

@@ -1,6 +1,7 @@
-"""Decide when a node has to start again: in another role, or with the key that unlocks it.
+"""Decide when a node has to start again, and empty its host before a shutdown.
 
-The node's newest roster is saved for its next start.
+A node starts again in another role, or with the key that unlocks it. Its newest roster is saved for
+the next start.
 """
 
 import asyncio
@@ -128,8 +129,7 @@ class RoleWatch:
         return Again(f"as a {self._new_role.value}", unlock_key) if self._new_role else None
 
 
-# --- shutdown -------------------------------------------------------------------------------------
-# Tell a shutdown of the host from a restart of the node, and empty the host before it goes.
+# --- telling a shutdown of the host from a restart of the node ------------------------------------
 
 ANSWER_S = 6.0
 """How long the cluster may fail to answer. That is enough for an election; then the host goes."""

@@ -208,9 +208,6 @@ def peer_of(row: PeerRow, role: NodeRole) -> Peer:
     )
 
 
-# --- roster file ----------------------------------------------------------------------------------
-# Keep the newest roster in the data directory, for the next start.
-
 FILE = "roster"
 
 

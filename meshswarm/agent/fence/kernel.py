@@ -1,4 +1,10 @@
-"""Keep a task's deadline in nftables: in its network namespace, or on the host before that."""
+"""Keep a task's deadline in nftables: in its network namespace, or on the host before that.
+
+Packets pass only while the *gate* names a set whose elements have not timed out. The kernel counts
+a timeout from when it gets it, which may be long after it was computed. So a new deadline goes into
+a second set, and the gate is turned to that set only after the clock has shown that it was on time.
+All calls block.
+"""
 
 import logging
 import os
@@ -13,13 +19,6 @@ from meshswarm.agent.runtimes.procfs import boot_ms
 
 log = logging.getLogger(__name__)
 
-# --- kernel ---------------------------------------------------------------------------------------
-# Keep a task's deadline in the nftables of its network namespace. All calls block.
-#
-# Packets pass only while the *gate* names a set whose elements have not timed out. The kernel
-# counts a timeout from when it gets it, which may be long after it was computed. So a new deadline
-# goes into a second set, and the gate is turned to that set only after the clock has shown that it
-# was on time.
 
 KERNEL_SLACK_MS = 500
 """How much later than its deadline the kernel may cut off a task; the leader allows for as much."""
@@ -115,10 +114,9 @@ class KernelFence:
         self._run(f"add table {self._table}\ndelete table {self._table}")
 
 
-# --- start fence ----------------------------------------------------------------------------------
-# Fence a container from outside, by its addresses, until it has a fence of its own.
-#
-# Its namespace exists only after its start, and both agent and watchdog may die before that.
+# --- the fence during a container's start ---------------------------------------------------------
+# A container's namespace exists only after its start, and both agent and watchdog may die before
+# that. So it is fenced from outside, by its addresses, until it has a fence of its own.
 
 
 class StartFence:

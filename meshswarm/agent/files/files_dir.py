@@ -40,12 +40,12 @@ class FilesRoot:
 
     @property
     def post_starts(self) -> Path:
-        """Return the directory with the progress of `post_start` commands (`hook_progress`)."""
+        """Return the directory with the progress of `post_start` commands (`HookProgress`)."""
         return self._node / "post-start"
 
     @property
     def time_zone(self) -> Path:
-        """Return the substitute for a missing /etc/timezone (`time_zone`)."""
+        """Return the substitute for a missing /etc/timezone (see `host_files`)."""
         return self._node / "timezone"
 
     @property

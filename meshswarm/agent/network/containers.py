@@ -1,4 +1,4 @@
-"""Keep the rules for virtual addresses in the network namespaces of containers. All calls block."""
+"""Keep the rules for virtual addresses in containers, and reset dead flows. All calls block."""
 
 import logging
 import os
@@ -281,12 +281,11 @@ def _answering_address(own: str) -> str:
         return "" if trial.connect_ex(_OUTSIDE) else str(trial.getsockname()[0])
 
 
-# --- resets ---------------------------------------------------------------------------------------
-# Reset the TCP connections that lead to a dead end, also those that only wait. All calls block.
-#
-# A client in this network namespace has its socket closed from outside (`ss --kill`). Any other
-# client gets a stray ACK in the server's name. It answers that with an ACK of its own (RFC 9293,
-# 3.10.7.4), and this host, which has forgotten the connection, replies with a reset.
+# --- resetting connections that lead to a dead end ------------------------------------------------
+# Idle connections are reset too. A client in this network namespace has its socket closed from
+# outside (`ss --kill`). Any other client gets a stray ACK in the server's name. It answers that
+# with an ACK of its own (RFC 9293, 3.10.7.4), and this host, which has forgotten the connection,
+# replies with a reset.
 
 AT_ONCE = 100
 """How many sockets one call of `ss` names."""

@@ -265,8 +265,7 @@ def _targets_of(ports: Sequence[Ingress]) -> set[tuple[int, str, int]]:
     }
 
 
-# --- links ----------------------------------------------------------------------------------------
-# Keep the host's VXLAN devices, WireGuard device and routing rules as planned. All calls block.
+# --- the host's VXLAN devices, WireGuard device and routing rules ---------------------------------
 
 _SETTINGS = Path("/proc/sys/net/ipv4")
 _UNREACHABLE = 1 << 3

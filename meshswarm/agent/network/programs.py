@@ -1,4 +1,4 @@
-"""Run the host's network programs, also in other network namespaces. All calls block."""
+"""Run the host's network programs and libnftables, also in other namespaces. All calls block."""
 
 import ctypes
 import json
@@ -90,10 +90,9 @@ def forget_flows(*filters: str) -> None:
         run("conntrack", "-D", "-p", "udp", "--dst-nat", *filters, fine=(0, 1))  # 1: no such flow
 
 
-# --- nftables -------------------------------------------------------------------------------------
-# Load rules through libnftables. That takes 1 ms for a change, and the command `nft` takes 16.
-#
-# The library is not safe for threads, so all objects take turns.
+# --- libnftables ----------------------------------------------------------------------------------
+# A change takes 1 ms through the library, and 16 ms through the command `nft`. The library is not
+# safe for threads, so all objects take turns.
 
 _NETLINK_NETFILTER = 12
 _TURN = threading.Lock()

@@ -196,8 +196,7 @@ class ProbeRunner:
             return CheckResult(False, failure.message)
 
 
-# --- checks ---------------------------------------------------------------------------------------
-# Carry out single checks: an HTTP request or a connection, limited in time and bytes.
+# --- single checks: an HTTP request or a connection, limited in time and bytes --------------------
 
 MAX_LINE = 8 * 1024
 """How many bytes of a status line are read."""

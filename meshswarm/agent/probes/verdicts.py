@@ -1,9 +1,10 @@
-"""Decide when the next check is due, what its result means, and whether a task is healthy. Pure
-functions.
+"""Decide when the next check is due, what its result means, and whether a task is healthy.
 
 Compose's `healthcheck` is a probe too. Its first check comes one interval after the start, as
 engines define it. Until the first success, failures within the start period do not count, and the
 start interval replaces the interval there.
+
+The functions are pure, except for those that read a container's listening ports from /proc.
 """
 
 import struct
@@ -214,9 +215,7 @@ def address_of(held: Held, port: int) -> tuple[str, int]:
     return held.address, port
 
 
-# --- listeners ------------------------------------------------------------------------------------
-# Read from /proc on which TCP ports a container listens.
-#
+# --- the TCP ports on which a container listens ---------------------------------------------------
 # A connection would not tell: the engine's proxy accepts it for a published port, and the host
 # cannot reach the containers of a rootless engine.
 

@@ -183,10 +183,6 @@ class FakeRuntime:
             raise self._faults[verb].pop(0)
 
 
-# --- fake pipe ------------------------------------------------------------------------------------
-# Imitate pipes for the fake runtime, with memory at the other end.
-
-
 class FakePipe:
     """A pipe with memory at its other end."""
 

@@ -313,8 +313,8 @@ def killed_by(number: int) -> Exit:
     return Exit(code=128 + number)
 
 
-# --- data failures --------------------------------------------------------------------------------
-# Failures with a task's data that only a person can mend. The task waits instead of failing.
+# --- failures with a task's data ------------------------------------------------------------------
+# Only a person can mend these, so the task waits instead of failing.
 
 
 class DataGone(RuntimeFailure):

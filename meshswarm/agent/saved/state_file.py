@@ -21,9 +21,7 @@ from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
 
-# --- state file -----------------------------------------------------------------------------------
-# Save an agent's assignments and statuses for its next process.
-#
+# --- assignments and statuses ---------------------------------------------------------------------
 # The file only saves time: the runtimes and the managers know the truth. So it is not synced to
 # disk, and a damaged file is ignored.
 
@@ -139,12 +137,10 @@ def _encoded(
     return _Encoded(assignment, assignment_bytes, status, status_bytes)
 
 
-# --- epoch file -----------------------------------------------------------------------------------
-# Remember the latest recovery of the cluster, so that the node obeys no outdated manager.
-#
+# --- the epoch ------------------------------------------------------------------------------------
 # Managers number the epochs of a cluster: 0, and a larger number after each recovery from a lost
 # quorum. Managers of an earlier epoch have an outdated state. If several of them return together,
-# they may even form a quorum.
+# they may even form a quorum. The node remembers the latest epoch, so that it obeys none of them.
 
 
 class EpochFile:
@@ -182,11 +178,9 @@ class EpochFile:
             log.warning("cannot note the latest recovery for the next start: %s", error)
 
 
-# --- last contact ---------------------------------------------------------------------------------
-# Note the agent's last contact with a manager in a file, by a clock that survives its restart.
-#
-# Only the agent's next process on the same boot can use the note. When the host stops, so do its
-# tasks.
+# --- the last contact with a manager --------------------------------------------------------------
+# The time is noted by a clock that survives the agent's restart. Only the agent's next process on
+# the same boot can use the note. When the host stops, so do its tasks.
 
 boot_ms = procfs.boot_ms
 

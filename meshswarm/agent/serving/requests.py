@@ -34,8 +34,7 @@ from meshswarm.pacing.wall_clock import now_ms
 
 log = logging.getLogger(__name__)
 
-# --- logs -----------------------------------------------------------------------------------------
-# Serve the output of this node's tasks to the managers, for `service logs`.
+# --- logs, for `service logs` ---------------------------------------------------------------------
 
 LOGS_METHOD = "task.logs"
 
@@ -156,9 +155,7 @@ def _parsed(body: object) -> tuple[TaskId, bool, int | None, int]:
             raise Invalid("a logs request has follow (bool), tail and since_ms (numbers)")
 
 
-# --- pipe server ----------------------------------------------------------------------------------
-# Serve pipes to this node's tasks to the managers, for `exec`, `run`, `cp` and `port-forward`.
-#
+# --- pipes, for `exec`, `run`, `cp` and `port-forward` --------------------------------------------
 # A pipe is a stream for the output, and calls that bring the input. When a manager stops reading or
 # loses its connection, its pipes end, and the commands that they ran are killed.
 
@@ -258,8 +255,7 @@ def _window(size: object) -> WindowSize:
             raise Invalid("a terminal's size is [rows, columns]")
 
 
-# --- stats ----------------------------------------------------------------------------------------
-# Measure what this node and its tasks use, when a manager asks. Nothing is stored.
+# --- statistics, which are measured on request and not stored -------------------------------------
 
 STATS_METHOD = "task.stats"
 

@@ -1,4 +1,4 @@
-"""Read a volume as a tar stream, and write such a stream into a volume.
+"""Read a volume as a tar stream, write such a stream into a volume, and run the commands of dumps.
 
 The members are named `./PATH`, and the first is the volume's own folder. An agent that can reach
 the engine's folders uses `folders`; any other uses the engine's archive API.
@@ -347,8 +347,7 @@ def _tail(before: bytes, piece: bytes) -> bytes:
     return (before + piece[-len(_END) :])[-len(_END) :]
 
 
-# --- dump commands --------------------------------------------------------------------------------
-# Run the command that writes or imports a dump, in the task that has the data.
+# --- writing or importing a dump, in the task that has the data -----------------------------------
 
 BEFORE = "the command before the backup"
 

@@ -16,10 +16,8 @@ from meshswarm.formats.wording import size
 from meshswarm.model.host_data import literal
 from meshswarm.model.volume_transfer import retained_name, staged_name
 
-# --- host folders ---------------------------------------------------------------------------------
-# Put restored data in place of a path of the host. All functions block, and can be repeated.
-#
-# The new data waits beside the path, and the old data ends up there.
+# --- paths of the host ----------------------------------------------------------------------------
+# The new data waits beside the path, and the old data ends up there. Each step can be repeated.
 
 
 def scratch_of(path: Path) -> Path:
@@ -122,8 +120,7 @@ def require_space(folder: Path, what: str, size_bytes: int) -> None:
         raise Conflict(f"{what} needs {size(size_bytes)}, and {folder} has {size(disk.free)} free")
 
 
-# --- single files ---------------------------------------------------------------------------------
-# Find out whether files can be replaced while their volume's tasks run. All functions block.
+# --- whether single files can be replaced while their volume's tasks run --------------------------
 
 _SQLITE = b"SQLite format 3\0"
 _JOURNALS = ("-wal", "-shm", "-journal")

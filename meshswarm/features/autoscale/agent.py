@@ -75,7 +75,5 @@ class LoadServer:
         return Reply(codec.unstructure(CommandAnswer(code=done.code, last_line=last_line)))
 
 
-# --- access ---------------------------------------------------------------------------------------
-# Let only managers ask agents for the load of tasks.
-
+# Only managers may ask agents for the load of tasks.
 METHODS = {USAGE_METHOD: NodeMethod(), COMMAND_METHOD: NodeMethod()}

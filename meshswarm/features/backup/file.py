@@ -1,4 +1,4 @@
-"""Write and read backups: encrypted files with the whole state of a cluster at one log index.
+"""Write, read and restore backups: encrypted files with a cluster's whole state at one log index.
 
     magic     8 bytes
     lock      length, then `keys.Lock` as CBOR: how the keys follow from the secret
@@ -202,9 +202,7 @@ def _damaged(how: str) -> Corrupt:
     return Corrupt(f"the backup is damaged: {how}")
 
 
-# --- restoring ------------------------------------------------------------------------------------
-# Make the log of a new cluster's first manager from a backup.
-#
+# --- making the log of a new cluster's first manager from a backup --------------------------------
 # The log begins with a snapshot that has exactly the state in the backup. One entry follows, which
 # gives up the old cluster's nodes (`store.handlers.cluster`). The new manager is the only voter.
 

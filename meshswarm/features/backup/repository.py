@@ -1,4 +1,4 @@
-"""Open a restic repository, and write and list the snapshots of a cluster in it."""
+"""Open a restic repository, write and list a cluster's snapshots, and give agents orders for it."""
 
 import asyncio
 import hashlib
@@ -180,8 +180,7 @@ async def break_locks(restic: Restic, dead_hosts: Collection[str]) -> None:
         await restic.output("unlock", "--remove-all")
 
 
-# --- calls ----------------------------------------------------------------------------------------
-# Give an agent an order about the repository or a copy, and take its result.
+# --- orders to an agent about the repository or a copy --------------------------------------------
 
 
 async def ordered(link: NodeLink, method: str, order: object) -> bytes:

@@ -212,8 +212,7 @@ class Projects:
             raise first_of(errors) from errors
 
 
-# --- engine ---------------------------------------------------------------------------------------
-# Look at, stop, start and remove the containers of Compose in one engine. All calls block.
+# --- the containers of Compose in one engine (all calls block) ------------------------------------
 
 USUAL_STOP_S = 10
 """The time that an engine gives a container without `stop_grace_period`."""

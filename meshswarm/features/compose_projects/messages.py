@@ -80,10 +80,6 @@ class Handover:
     waves: tuple[tuple[OldContainer, ...], ...]
 
 
-# --- access ---------------------------------------------------------------------------------------
-# Let everybody look for a project, and let those who may deploy its stack take it over.
-
-
 def _check_stack(view: View, call: NodeCall) -> None:
     name, peer = codec.structure(call.body, Handover).project, call.peer
     check_stacks([Touched("stack", name, name)], peer.name, peer.access, view)
@@ -93,6 +89,7 @@ _TAKING = NodeMethod(
     need=Need(AccessRole.DEPLOY, "taking over containers of Compose"), check_client=_check_stack
 )
 
+# Everybody may look for a project, and those who may deploy its stack may take it over.
 METHODS = {
     LOOK: NodeMethod(need=Need(AccessRole.VIEW)),
     **dict.fromkeys((HALT, RESUME, REMOVE), _TAKING),

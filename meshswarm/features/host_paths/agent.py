@@ -59,7 +59,5 @@ def _content(path: Path, found: os.stat_result) -> Content:
     return Content.DATA if has_data else Content.EMPTY
 
 
-# --- access ---------------------------------------------------------------------------------------
-# Let clients that may deploy ask what lies at a path of a node's host.
-
+# Clients that may deploy may ask what lies at a path of a node's host.
 METHODS = {LOOK_METHOD: NodeMethod(need=Need(AccessRole.DEPLOY, "looking at paths of hosts"))}

@@ -326,9 +326,7 @@ def _lines(path: Path, tail: int | None) -> Iterator[list[LogLine]]:
             yield [LogLine(stream=x[0], at_ms=x[1], text=x[2]) for x in map(json.loads, some)]
 
 
-# --- access ---------------------------------------------------------------------------------------
-# Let each client read the kept logs of the stacks that it may see.
-
+# Each client may read the kept logs of the stacks that it may see.
 METHODS = dict.fromkeys(
     (LIST_KEPT, READ_KEPT), NodeMethod(need=Need(AccessRole.VIEW), is_by_stack=True)
 )

@@ -228,9 +228,7 @@ async def _repeat(work: Callable[[], Awaitable[None]], pause_s: float) -> None:
             log.exception("cannot record the vitals")
 
 
-# --- week -----------------------------------------------------------------------------------------
-# Keep a week of points in one file for each subject. All calls block.
-#
+# --- a week of points, in one file for each subject (all calls block) -----------------------------
 # A file is a ring with one record for each step. A record names its step, so old ones need no
 # deleting. Nothing is synced: a power cut may cost the last points.
 

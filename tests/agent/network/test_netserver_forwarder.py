@@ -10,7 +10,7 @@ from socket import SOCK_DGRAM
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.network.netserver import forwarding as udp
+from meshswarm.agent.network.netserver import forwarding as forwarder
 from meshswarm.agent.network.netserver import sockets
 from meshswarm.agent.network.netserver.forwarding import AVOID_S, Dialer, Targets
 from meshswarm.model.network import Protocol
@@ -37,7 +37,7 @@ UDP = Protocol.UDP
 @pytest.fixture
 def port(monkeypatch: pytest.MonkeyPatch) -> int:
     for name in ("ATTEMPT_S", "CONNECT_S", "LAST_WORDS_S"):
-        monkeypatch.setattr(udp, name, PATIENCE_S)
+        monkeypatch.setattr(forwarder, name, PATIENCE_S)
     return free_port()
 
 
@@ -94,7 +94,7 @@ async def test_near_targets_take_turns_and_far_ones_stand_in(port: int) -> None:
 async def test_a_target_that_hangs_is_passed_over(
     port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(udp, "ATTEMPT_S", 0.05)
+    monkeypatch.setattr(forwarder, "ATTEMPT_S", 0.05)
     with bound() as full, listening() as far:
         full.listen(0)
         with await dial(full.getsockname()[1]):
@@ -152,7 +152,7 @@ async def test_a_slow_reader_holds_the_writer_back_and_misses_nothing(port: int)
 async def test_a_crowded_port_leaves_space_for_others(
     port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(udp, "MAX_CONNECTIONS", 4)
+    monkeypatch.setattr(forwarder, "MAX_CONNECTIONS", 4)
     other = free_port()
     with listening() as target, contextlib.ExitStack() as held:
         forwards = forwarding(port, target).forwards + forwarding(other, target).forwards
@@ -194,12 +194,12 @@ async def test_a_flow_keeps_its_target_until_that_is_removed(port: int) -> None:
 
 
 async def test_flows_end_when_idle_or_too_many(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(udp, "MAX_FLOWS", 1)
+    monkeypatch.setattr(forwarder, "MAX_FLOWS", 1)
     with replying(lambda _: [b"a"]) as a, replying(lambda _: [b"b"]) as b:
         async with serving(forwarding(port, a, b, protocol=UDP)) as ports:
             with await dial(port, SOCK_DGRAM) as first, await dial(port, SOCK_DGRAM) as second:
                 assert b"a" == await exchange(first)
-                ports.flows.expire(time.monotonic() + udp.IDLE_S + 1)
+                ports.flows.expire(time.monotonic() + forwarder.IDLE_S + 1)
                 assert [b"b", b"a"] == [await exchange(first), await exchange(second)]
                 ports.change(forwarding(port, a, far=(b,), protocol=UDP))
                 assert b"a" == await exchange(first)

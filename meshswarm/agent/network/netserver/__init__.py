@@ -1,7 +1,7 @@
 """The netserver: one process per node that answers names and forwards published ports.
 
 It outlives the agent, and serves the last `network.served.Served` that it got. `server` takes the
-agent's requests; `resolver`, `tcp` and `udp` do the work. The agent's side is `netserver_client`.
+agent's requests; `resolver` and `forwarding` do the work. The agent's side is `netserver_client`.
 
 *Invariant:* only the process that its `directory` names listens on ports. Any other ends by itself.
 

@@ -14,7 +14,7 @@ from meshswarm.formats import codec
 from meshswarm.model.network import Protocol
 from meshswarm.network.served import Served
 
-# --- directory ------------------------------------------------------------------------------------
+# --- the directory --------------------------------------------------------------------------------
 # The netserver's directory, by which a later agent finds the process.
 #
 # process   one line: PID START BOOT_ID RELEASE
@@ -119,11 +119,10 @@ class Directory:
             return ""
 
 
-# --- messages -------------------------------------------------------------------------------------
-# Encode the calls from the agent to the netserver: one request and one answer per connection.
-#
-# A message is its length in four bytes, then CBOR. A request is a `Served`, or empty if that has
-# not changed. The answer lists the taken ports. Both ends always run the same release.
+# --- the calls ------------------------------------------------------------------------------------
+# Each connection carries one request and one answer. A message is its length in four bytes, then
+# CBOR. A request is a `Served`, or empty if that has not changed. The answer lists the taken ports.
+# Both ends always run the same release.
 
 MAX_BYTES = 256 * 1024 * 1024
 

@@ -1,4 +1,8 @@
-"""Forward the TCP connections and UDP flows of published ports to their targets."""
+"""Forward the TCP connections and UDP flows of published ports to their targets.
+
+A connection keeps its target, whatever changes later. The datagrams of one sender are a flow, which
+keeps its target while that exists.
+"""
 
 import asyncio
 import errno
@@ -19,8 +23,7 @@ from meshswarm.agent.network.netserver import sockets
 from meshswarm.agent.network.netserver.sockets import Sender, UdpReceiver
 from meshswarm.network.served import LOOPBACKS, Dialing, Forward, OpenNamespace
 
-# --- tcp ------------------------------------------------------------------------------------------
-# Forward TCP connections. A connection keeps its target, whatever changes later.
+# --- TCP ------------------------------------------------------------------------------------------
 
 MAX_CONNECTIONS = 8_192
 """How many connections a node forwards at once. Further ones are reset."""
@@ -184,9 +187,7 @@ class _Relay:
             self._ended.set()
 
 
-# --- dialer ---------------------------------------------------------------------------------------
-# Choose the address from which the netserver calls a target on behalf of a client.
-#
+# --- the address from which a target is called ----------------------------------------------------
 # The node's own addresses are private, so targets trust them. A client from outside must not get
 # one. The entry is called from the client's own address, and other targets from a substitute.
 
@@ -254,8 +255,7 @@ def _bound(address: str, kind: int, *, is_foreign: bool) -> socket.socket:
         return bound
 
 
-# --- targets --------------------------------------------------------------------------------------
-# Choose the target for a new connection or flow of a published port.
+# --- the choice of a target -----------------------------------------------------------------------
 
 AVOID_S = 5.0
 """How long a target that did not answer is tried only after all others."""
@@ -324,8 +324,7 @@ def _is_loopback(address: str) -> bool:
     return address.startswith("127.") or address == "::1"
 
 
-# --- udp ------------------------------------------------------------------------------------------
-# Forward UDP. The datagrams of one sender are a flow, which keeps its target while that exists.
+# --- UDP ------------------------------------------------------------------------------------------
 
 MAX_FLOWS = 4_096
 """How many flows a node keeps. A further one replaces the flow that was idle longest."""

@@ -270,9 +270,7 @@ class Resolver:
             return None
 
 
-# --- outposts -------------------------------------------------------------------------------------
-# Listen for DNS queries inside the containers whose engine may pass none on.
-#
+# --- outposts: listeners inside containers whose engine may pass no query on ----------------------
 # Programs such as nginx are often given the engine's address as their only name server. The rules
 # of such a container lead that address here. Only our own queries still reach the engine.
 

@@ -11,8 +11,6 @@ from meshswarm.pacing.waiting import wait_at_most
 
 log = logging.getLogger(__name__)
 
-# --- cleanup --------------------------------------------------------------------------------------
-# Remove what containers leave behind: regularly, and soon after a container was removed.
 
 SWEEP_S = 30.0
 """How often to look for leftovers, besides after each removal of a container."""
@@ -52,10 +50,6 @@ class Sweeper:
     def look_soon(self) -> None:
         """Sweep soon, since a removed container may have left something behind."""
         self._nudge.set()
-
-
-# --- docker background ----------------------------------------------------------------------------
-# Run work in the background of a runtime's calls, such as commands after a container's start.
 
 
 class Background:

@@ -280,12 +280,9 @@ def _agrees(container: dict[str, Any], held: Held | None) -> bool:
     return not running or word not in ("healthy", "unhealthy") or word == held.health.value
 
 
-# --- pulse ----------------------------------------------------------------------------------------
-# Notice an engine that is stopped, hangs or keeps crashing, and do without it.
-#
+# --- doing without an engine that is stopped, hangs or keeps crashing -----------------------------
 # Containers are processes of this host. So the node can see whether they live, and can stop them,
-# even if their engine does not answer. That is what lets a database leave such a host without a
-# loss.
+# even if their engine does not answer. This lets a database leave such a host without a loss.
 
 TICK_S = 1.0
 """Times are counted in ticks, so that a pause of this process is not blamed on the engine."""

@@ -314,9 +314,7 @@ def disk_failures(reason: Reason) -> Iterator[None]:
         raise RuntimeFailure(reason, f"cannot use its directory: {error}") from error
 
 
-# --- free ports -----------------------------------------------------------------------------------
-# Choose the ports for a plain process's `port_variables`.
-#
+# --- choosing the ports for `port_variables` ------------------------------------------------------
 # Time passes between the choice and the moment when the process listens. So the ports come from a
 # range that Linux does not use for outgoing connections, and each is claimed against the other
 # nodes of this host.

@@ -262,14 +262,12 @@ class LogTender:
         trim(Path(path), self._keep_bytes)
 
 
-# --- log times ------------------------------------------------------------------------------------
-# Note when the lines of a plain process were written, in a file beside its output.
-#
+# --- the times of lines ---------------------------------------------------------------------------
 # A process writes directly to a file, so nobody sees each line come. Every half second the agent
-# checks the file. If it has grown, the agent notes its size and when it was last written to. A line
-# gets the time of the first note after it. That is exact to the millisecond if the process writes
-# less than twice a second, and otherwise up to half a second late. It is later only if the agent
-# was away.
+# checks the file. If it has grown, the agent notes its size and when it was last written to, in a
+# file beside it. A line gets the time of the first note after it. That is exact to the millisecond
+# if the process writes less than twice a second, and otherwise up to half a second late. It is
+# later only if the agent was away.
 
 INTERVAL_S = 0.5
 """Time between two checks of a file."""

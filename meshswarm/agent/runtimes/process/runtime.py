@@ -6,7 +6,7 @@ are killed, as in a container.
 
 This module runs on the event loop; blocking calls are in `host_calls` and run in threads. It needs
 Linux 5.3 (pidfd): the loop is notified of the end of a process, without polling. Logs are read from
-disk, with times as exact as `log_times` says.
+disk, with times as exact as `output` says.
 """
 
 import asyncio

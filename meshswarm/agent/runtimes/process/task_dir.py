@@ -139,7 +139,7 @@ class TaskDir:
         return self.path / stream
 
     def times(self, stream: str) -> Path:
-        """Return the file that says when the output was written, see `log_times`."""
+        """Return the file that says when the output was written, see `output.Times`."""
         return self.path / f"{stream}.times"
 
     def remove(self) -> None:
@@ -179,9 +179,7 @@ def _with_line(life: Life, words: list[str]) -> Life:
     return life
 
 
-# --- exit records ---------------------------------------------------------------------------------
-# Read from a plain process's directory whether it was executed, is running, and how it ended.
-#
+# --- whether a process was executed, is running, and how it ended ---------------------------------
 # Each process is led by its keeper (`fork_server.keep`), which outlives the agent and writes down
 # the exit code.
 

@@ -138,10 +138,9 @@ def _state(alert: Alert | None) -> tuple[str, str, int] | None:
     return None if alert is None else (alert.occurrence, alert.cause, alert.held_until_ms)
 
 
-# --- conditions -----------------------------------------------------------------------------------
-# Turn problems into alerts, and say how long an alert outlasts its problem.
-#
-# An alert ends only once its subject works again, not as soon as a repair begins.
+# --- turning problems into alerts -----------------------------------------------------------------
+# An alert outlasts its problem: it ends only once its subject works again, not as soon as a repair
+# begins.
 
 CALM_MS = 60_000
 """The least time that a task must run to end the alert of a crash loop."""
@@ -239,9 +238,6 @@ def _is_young(task: Task, now_ms: int) -> bool:
     since_ms = max(began_ms(task, now_ms), task.not_before_ms)
     return task.desired <= DesiredState.RUNNING and now_ms - since_ms < CALM_MS
 
-
-# --- git ------------------------------------------------------------------------------------------
-# Find the alerts of services that a bad commit's alert replaces.
 
 _EFFECTS = (AlertKind.ROLLOUT_FAILED, AlertKind.CRASH_LOOP, AlertKind.JOB_FAILED)
 _UNPROVEN = (RevisionOutcome.DEPLOYING, RevisionOutcome.FAILED, RevisionOutcome.ROLLED_BACK)

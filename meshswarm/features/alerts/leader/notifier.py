@@ -203,9 +203,7 @@ class Notifier:
             return error.message
 
 
-# --- life signs -----------------------------------------------------------------------------------
-# Report whether the cluster lives: by the leader's heartbeats, and by an alert without a leader.
-#
+# --- signs of life: the leader's heartbeats, and an alert while there is no leader ----------------
 # These messages are not queued in the log, which takes no entries without a majority.
 
 ALONE_S = 30.0

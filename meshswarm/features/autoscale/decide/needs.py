@@ -12,8 +12,7 @@ from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.store.view import View
 
-# --- supply ---------------------------------------------------------------------------------------
-# Count what an autoscaled service has at present.
+# --- what a service has at present ----------------------------------------------------------------
 
 
 @frozen(kw_only=True)
@@ -53,9 +52,7 @@ def supply_of(view: View, service: Service) -> Supply:
     )
 
 
-# --- trend ----------------------------------------------------------------------------------------
-# Estimate the level, the rise and the noise of a load from its recent measures.
-#
+# --- the level, the rise and the noise of a load --------------------------------------------------
 # Loads are counted in replicas. Two straight lines are fitted by least squares in which old
 # measures fade. The slow line is the estimate, since it averages more noise away. The fast line
 # replaces it when the load changes its course, and both begin anew when the load jumps.
@@ -163,7 +160,7 @@ class Trend:
         return max(0.0, level + max(0.0, slope) * seconds)
 
 
-# --- needs ----------------------------------------------------------------------------------------
+# --- the replicas that a target needs -------------------------------------------------------------
 
 GAP_MS = 15_000
 """After this long without complete measures, the load of that time counts as unknown."""
@@ -281,8 +278,7 @@ class History:
         return max((at_ms for at_ms, need in self.peaks if need >= replicas), default=0)
 
 
-# --- usage ----------------------------------------------------------------------------------------
-# Turn the usage of tasks into the percentages that targets for cpu and memory are about.
+# --- the usage of cpu and memory, as percentages --------------------------------------------------
 
 Sample = Mapping[str, Usage]
 """The usage of a service's serving tasks at one look, by task id."""

@@ -1,6 +1,6 @@
 """Decide the next step of one autoscaled service.
 
-Each target needs `serving replicas x measured / target`, and the largest need counts. `outlook`
+Each target needs `serving replicas x measured / target`, and the largest need counts. `outlook_of`
 adds what the measure alone does not show. Steps up come at once and are bounded. Steps down wait
 for the window after the last step up, for a quiet time, and for complete measures. So the steps
 within any window change their direction at most once.
@@ -264,9 +264,7 @@ class Status:
     verdict: ScalingDecision
 
 
-# --- outlook --------------------------------------------------------------------------------------
-# Correct the need of a target for what one measure does not show.
-#
+# --- correcting a need for what one measure does not show -----------------------------------------
 # A saturated cpu hides load, a rising load outgrows the replicas while new ones start, and a noisy
 # load is sometimes above its mean. The constants were chosen with `forecast.load_forecast`.
 

@@ -171,9 +171,6 @@ class Autoscaler:
             log.info("no step service=%s: %s", command.service_id, error.message)
 
 
-# --- source ---------------------------------------------------------------------------------------
-# Define `MetricSource`, the interface of everything that measures the load of services.
-
 LOOK_S = 2.0
 """The time between two measurements of an autoscaled service."""
 

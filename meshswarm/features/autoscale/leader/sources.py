@@ -251,8 +251,7 @@ def _measures(
     )
 
 
-# --- fan out --------------------------------------------------------------------------------------
-# Ask many nodes or servers for measures, within limits of number and time.
+# --- asking many nodes or servers, within limits of number and time -------------------------------
 
 Reach = Callable[[NodeId], Awaitable[NodeLink]]
 
@@ -299,10 +298,9 @@ class FanOut[K]:
         return answers, failures | dict.fromkeys(self._left_out, late)
 
 
-# --- prometheus -----------------------------------------------------------------------------------
-# Send one instant query to a Prometheus server, without redirects or proxies.
-#
-# The format is that of "HTTP API" in the documentation of Prometheus.
+# --- one instant query to Prometheus --------------------------------------------------------------
+# The format is that of "HTTP API" in the documentation of Prometheus. Redirects and proxies are not
+# used.
 
 PATH = "/api/v1/query"
 

@@ -167,8 +167,7 @@ def _continues(batch: Batch, archive: Archive) -> bool:
     return (batch.line, batch.end) == (archive.line, archive.position)
 
 
-# --- databases ------------------------------------------------------------------------------------
-# Define what backups need of a node's streamed databases. The feature `standby` provides it.
+# --- what backups need of streamed databases, which the feature `standby` provides ----------------
 
 
 class Databases(Protocol):

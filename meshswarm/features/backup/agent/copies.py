@@ -1,4 +1,4 @@
-"""Read the copies that lie on nodes, and stage them for restores."""
+"""Read the copies that lie on nodes, stage them for restores, and keep track of replaced data."""
 
 import asyncio
 import logging
@@ -30,9 +30,7 @@ from meshswarm.pacing import wall_clock
 
 log = logging.getLogger(__name__)
 
-# --- replaced -------------------------------------------------------------------------------------
-# Keep track of the data that restores have replaced on this node.
-#
+# --- the data that restores have replaced on this node --------------------------------------------
 # The transfer of a restore leaves that data under `retained_name`. Before the transfer begins, the
 # node saves the restore's row, which says where the data lies and whether it is complete.
 
@@ -161,7 +159,7 @@ def _measured(replaced: Replaced, place: Path) -> Replaced:
     )
 
 
-# --- copies ---------------------------------------------------------------------------------------
+# --- reading and staging copies -------------------------------------------------------------------
 
 TIDY_S = 3_600.0
 """The delay before each look for the leftovers of deleted data."""

@@ -1,6 +1,7 @@
-"""Fetch the data of a restore, and put it beside the data that it will replace.
+"""Fetch the data of a restore, and answer the other requests about the repository.
 
-Each attempt has its own names, so a late order cannot disturb the next attempt.
+Fetched data is put beside the data that it will replace. Each attempt has its own names, so a late
+order cannot disturb the next attempt.
 """
 
 import asyncio
@@ -261,8 +262,7 @@ def _move_out(scratch: Path, place: Path) -> None:
     folders.sync(place)
 
 
-# --- server ---------------------------------------------------------------------------------------
-# Answer the requests about the repository.
+# --- requests about the repository ----------------------------------------------------------------
 
 
 def serve_repository(

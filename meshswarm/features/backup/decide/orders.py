@@ -1,4 +1,4 @@
-"""Decide when a backup is due, and what each node saves for it."""
+"""Decide when a backup or a daily snapshot is due, and what each node saves for a backup."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
@@ -187,10 +187,9 @@ def image_nodes(view: View) -> Sequence[NodeId]:
     return [node.id for node in nodes]
 
 
-# --- daily ----------------------------------------------------------------------------------------
-# Take a snapshot of each volume group every day, and keep those of the last week.
-#
-# A streamed group gets none: its archived WAL reaches every second of that week.
+# --- daily snapshots ------------------------------------------------------------------------------
+# Each volume group gets a snapshot every day, and keeps those of the last week. A streamed group
+# gets none: its archived WAL reaches every second of that week.
 
 DAY_MS = 86_400_000
 

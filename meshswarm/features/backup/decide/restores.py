@@ -336,9 +336,7 @@ def _new_id(view: View, node_id: NodeId, name: str) -> str:
     return digest_id("restore", view.index, view.clock_ms, node_id, name)[:7]
 
 
-# --- rebuild --------------------------------------------------------------------------------------
-# Plan how the data of the old nodes comes back into a restored cluster.
-#
+# --- bringing the data of the old nodes back into a restored cluster ------------------------------
 # Only data that is still bound to an old node is planned, so a repetition overwrites nothing.
 
 

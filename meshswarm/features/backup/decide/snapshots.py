@@ -276,9 +276,7 @@ def _short(snapshot_id: str) -> str:
     return snapshot_id[:8]
 
 
-# --- architectures --------------------------------------------------------------------------------
-# Record the CPU architecture of PostgreSQL's files, and compare it with that of a restore.
-#
+# --- the CPU architecture of PostgreSQL's files ---------------------------------------------------
 # The files are not portable. For example, `pg_trgm` orders its indexes by C's `char`, which is
 # signed on x86-64 and unsigned on arm64.
 

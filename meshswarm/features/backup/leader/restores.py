@@ -325,8 +325,7 @@ async def _advance(session: Session, row: Restore, phase: RestorePhase, failure:
     await session.propose(command)
 
 
-# --- earlier spec ---------------------------------------------------------------------------------
-# Find the spec with which a copy is opened: the image, configs and secrets of the copy's time.
+# --- the spec with which a copy is opened: the image, configs and secrets of its time -------------
 
 
 async def spec_for(session: Session, row: Restore, name: str) -> tuple[ServiceSpec, str]:

@@ -270,8 +270,7 @@ def parameters_of(recipe: Recipe, *, is_classic: bool) -> dict[str, object]:
     return {key: value for key, value in found.items() if value}
 
 
-# --- output ---------------------------------------------------------------------------------------
-# Turn the engine's messages about a build into lines for people, and into its result.
+# --- turning the engine's messages into lines for people, and into a result -----------------------
 
 TAIL_LINES = 20
 """How many lines of the failing step an error repeats."""
@@ -404,8 +403,7 @@ def _varint(data: bytes, start: int) -> tuple[int, int]:
     raise ValueError("BuildKit's progress message is cut short")
 
 
-# --- logins ---------------------------------------------------------------------------------------
-# Find this host's registry logins for the images that a build pulls.
+# --- this host's registry logins for the images that a build pulls --------------------------------
 
 Logins = Mapping[str, Mapping[str, str]]
 """Logins as the engine's API takes them, by registry."""

@@ -173,11 +173,9 @@ async def _received(upload: _Upload) -> None:
             raise Unavailable(f"nothing of the context came for {IDLE_S:g} s") from None
 
 
-# --- memory ---------------------------------------------------------------------------------------
-# Limit the memory of a node's builds, so that a build fails before the host's tasks suffer.
-#
-# The engine's BuildKit takes no limit. So the node looks for the cgroups of the steps, and writes
-# the limit there. The kernel enforces it.
+# --- the memory of builds -------------------------------------------------------------------------
+# A build must fail before the host's tasks suffer, but the engine's BuildKit takes no limit. So the
+# node looks for the cgroups of the steps, and writes the limit there. The kernel enforces it.
 
 LOOK_S = 0.1
 

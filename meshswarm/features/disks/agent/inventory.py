@@ -196,8 +196,7 @@ def _needs(assignment: Assignment, item: Item) -> bool:
     return any(can_mean(name, item.id) for name in names)
 
 
-# --- engine storage -------------------------------------------------------------------------------
-# List, measure and remove what an engine stores. The calls block, so they belong in threads.
+# --- the calls to the engine, which block and belong in threads -----------------------------------
 
 CONNECTIONS = 4
 

@@ -207,9 +207,7 @@ async def _entry_answers(address: str, port: int) -> bool:
     return status == 200
 
 
-# --- relay ----------------------------------------------------------------------------------------
-# Keep the entry's open connections alive when the floating address leaves a drained host.
-#
+# --- keeping open connections alive when the address leaves a drained host ------------------------
 # The new holder gets their packets, and does not know them. It passes them on unchanged to the
 # drained hosts. The former holder's kernel still has their translation, and answers the client.
 

@@ -252,9 +252,7 @@ def _own_file(entry: TaskEndpoint, challenges_url: str) -> bytes:
     return file_text({"http": http})
 
 
-# --- second pass ----------------------------------------------------------------------------------
-# Make the parts of Traefik's document through which requests wait for a task. Pure.
-#
+# --- the second pass, through which requests wait for a task --------------------------------------
 # A request keeps the document with which it began, so it never sees a task that starts later. After
 # it has waited (see `holds`), Traefik therefore sends it to its own entry point on loopback. There
 # it meets the newest document. The service's middlewares act on the first pass only.

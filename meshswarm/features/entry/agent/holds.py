@@ -1,4 +1,4 @@
-"""Let requests wait in Traefik until their service has a ready task.
+"""Let requests wait in Traefik until their service has a ready task, and answer ACME's challenges.
 
 Traefik's `forwardAuth` asks the agent before it passes a request on, and the agent delays its
 answer. The request stays with Traefik, and the agent discards the copy of a small body.
@@ -218,11 +218,9 @@ class Listening:
         return True
 
 
-# --- challenges -----------------------------------------------------------------------------------
-# Answer the HTTP-01 challenges that Traefik passes on (RFC 8555, section 8.3).
-#
+# --- the HTTP-01 challenges that Traefik passes on (RFC 8555, section 8.3) ------------------------
 # The answer is the token with the account's thumbprint. So every node can answer for any order, and
-# no token has to travel. The same port takes Traefik's questions about waiting requests (`holds`).
+# no token has to travel. The same port takes Traefik's questions about waiting requests.
 
 MAX_CONNECTIONS = 2 * MAX_HELD_IN_ALL
 MAX_REQUEST_BYTES = 16 << 10

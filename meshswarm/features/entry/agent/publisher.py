@@ -178,8 +178,7 @@ class Publisher:
         return {source.id: source.labelled for source in sources}
 
 
-# --- traefik task ---------------------------------------------------------------------------------
-# Talk with one running Traefik: write its files, signal it, and read its answer.
+# --- one running Traefik: writing its files, signalling it, and reading its answer ----------------
 
 LOAD_S = 20.0
 """How long Traefik has to accept or refuse a document."""

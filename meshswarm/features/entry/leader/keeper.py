@@ -265,8 +265,8 @@ def _serves(view: View, task: Task) -> bool:
     return standing_of(task, node) is Standing.SERVING
 
 
-# --- order process --------------------------------------------------------------------------------
-# Run `acme_program`. In its own process it costs a manager neither memory nor time.
+# --- running `acme_program` -----------------------------------------------------------------------
+# In its own process, the program costs a manager neither memory nor time.
 
 ORDER_S = 900.0
 """How long an order may take, with its DNS commands."""

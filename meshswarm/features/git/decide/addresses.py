@@ -12,8 +12,7 @@ from meshswarm.model.network import is_loopback
 from meshswarm.store.topics.git import Found, RecordPoll
 from meshswarm.store.view import View
 
-# --- addresses ------------------------------------------------------------------------------------
-# Check the address of a repository and the name of a branch, before a program gets them.
+# --- checking an address and a branch's name before a program gets them ---------------------------
 
 PORTS = {"http": 80, "https": 443, "git": 9418, "ssh": 22}
 MAX_URL, MAX_BRANCH = 1000, 200
@@ -70,8 +69,7 @@ def check_branch(name: str) -> None:
         )
 
 
-# --- logins ---------------------------------------------------------------------------------------
-# Decide which parts of a login a source keeps, and which fit its URL.
+# --- which parts of a login a source keeps, and which fit its URL ---------------------------------
 
 
 def is_same_server(one: Address, other: Address) -> bool:
@@ -110,8 +108,7 @@ def _check(address: Address, change: LoginChange) -> None:
         raise Invalid("the file of --ca-file has no certificate in PEM format")
 
 
-# --- polls ----------------------------------------------------------------------------------------
-# Decide which results of polls are worth a log entry, and when failed work is repeated.
+# --- the results of polls, and when failed work is repeated ---------------------------------------
 
 MEND_AFTER_S = 5.0
 """How long drift stays untouched, so that a command with several steps can end first."""

@@ -1,4 +1,7 @@
-"""Load and deploy the stacks of a checkout in child processes, which run `children/git.py`."""
+"""Load and deploy the stacks of a checkout in child processes, and derive the keys that git needs.
+
+The child processes run `children/git.py`.
+"""
 
 import asyncio
 import hashlib
@@ -134,8 +137,8 @@ class Children:
             raise Unavailable(error.message, hint="the leader's log has the details") from error
 
 
-# --- keys -----------------------------------------------------------------------------------------
-# Derive the cluster's keys for git from its key for secrets, and seal and open logins.
+# --- keys and sealed logins -----------------------------------------------------------------------
+# The cluster's keys for git are derived from its key for secrets.
 
 AGE, FINGERPRINTS, WEBHOOKS = b"git age", b"git fingerprints", b"git webhooks"
 """The purposes for `SecretEncryption.derived`."""

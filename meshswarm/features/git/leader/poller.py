@@ -1,4 +1,4 @@
-"""Follow one source: poll its branch, and deploy each of its stacks when an attempt is due.
+"""Follow each git source: poll its branch, and deploy each of its stacks when an attempt is due.
 
 All progress is in the log. So a poller can be cancelled at any moment, and the next one, on any
 manager, goes on from the rows.
@@ -305,8 +305,7 @@ class Checkouts:
             raise Unavailable(f"the leader cannot use {self._folder}: {error.strerror}") from error
 
 
-# --- keeper ---------------------------------------------------------------------------------------
-# Run a poller for each git source while this manager leads.
+# --- running a poller for each source while this manager leads ------------------------------------
 
 RESTART_S = 15.0
 

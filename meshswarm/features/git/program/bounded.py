@@ -1,4 +1,7 @@
-"""Run git's programs within limits, and put their complaints into words."""
+"""Run git's programs within limits, and put their complaints into words.
+
+A program has limits on its time, memory, files and output, and leaves no process behind.
+"""
 
 import asyncio
 import os
@@ -15,9 +18,6 @@ from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound, Unavaila
 from meshswarm.formats.text_codes import KEY_REFUSED, PUSH_BRANCH
 from meshswarm.formats.wording import plain_line
 from meshswarm.model.oom_scores import EXPENDABLE
-
-# --- bounded --------------------------------------------------------------------------------------
-# Run a program with limits on its time, memory, files and output, and leave no process behind.
 
 STALL_S = 60.0
 """How long a download may report no progress."""
@@ -142,8 +142,7 @@ async def _time_limit(limit_s: float, progress: Tail | None) -> AsyncIterator[No
         raise TimeoutError(f"it took more than {limit_s:g} s") from None
 
 
-# --- failures -------------------------------------------------------------------------------------
-# Put git's complaints into words that stay the same for as long as their cause lasts.
+# --- complaints, in words that stay the same for as long as their cause lasts ---------------------
 
 QUOTED = 200
 SMALLER = "keep large files in images or volumes, or the stacks in a repository of their own"

@@ -245,8 +245,8 @@ def _remove(path: Path) -> None:
         shutil.rmtree(path)
 
 
-# --- tree -----------------------------------------------------------------------------------------
-# Write the files of a commit from git's raw objects, so that no attribute or filter applies.
+# --- writing the files of a commit ----------------------------------------------------------------
+# The files are made from git's raw objects, so that no attribute or filter applies.
 
 MAX_FILES = 100_000
 MAX_BYTES = 1 << 30
@@ -355,8 +355,7 @@ def _refused(path: bytes, problem: str) -> Invalid:
     return Invalid(f"the path {name} in the commit {problem}", hint="push a commit without it")
 
 
-# --- keys -----------------------------------------------------------------------------------------
-# Make the cluster's deploy key, and learn the keys of an SSH server.
+# --- the cluster's deploy key, and the keys of an SSH server --------------------------------------
 
 SCAN_S = 10
 

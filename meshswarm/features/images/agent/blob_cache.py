@@ -114,9 +114,8 @@ async def _next(news: asyncio.Event) -> None:
         raise Unavailable(f"it received nothing for {STALL_S:g} s") from None
 
 
-# --- blob files -----------------------------------------------------------------------------------
-# Keep blobs in a folder: whole ones as `HEX`, partial ones as `HEX.part`. Everything here blocks.
-#
+# --- the files of blobs ---------------------------------------------------------------------------
+# A whole blob is named `HEX`, and a partial one `HEX.part`. Everything in this section blocks.
 # Transfers are not synced. Receivers check the digest, so a power cut only costs a second transfer.
 
 SPARE_S = 600.0

@@ -1,4 +1,7 @@
-"""Bring images to this node: get the missing blobs from nodes or a client, and load them."""
+"""Bring images to this node: get the missing blobs from nodes or a client, and load them.
+
+A transfer goes on when the task or client that began it is gone.
+"""
 
 import asyncio
 import errno
@@ -20,8 +23,7 @@ from meshswarm.model.task import Reason
 
 log = logging.getLogger(__name__)
 
-# --- image transfer -------------------------------------------------------------------------------
-# Bring one image to this node: get the missing blobs, load them, and keep the rest if asked to.
+# --- the transfer of one image --------------------------------------------------------------------
 
 LOADS = 3
 """How often a load is tried. The last archive has all layers, as Podman needs it."""
@@ -144,8 +146,7 @@ class Transfer:
             await self.download.get(blob)
 
 
-# --- image transfers ------------------------------------------------------------------------------
-# Run this node's transfers. A transfer goes on when the task or client that began it is gone.
+# --- all transfers of this node -------------------------------------------------------------------
 
 MAX_TRANSFERS = 64
 """How many images a node receives at once. Further ones are refused as busy."""
@@ -201,8 +202,7 @@ class Transfers:
         return transfer
 
 
-# --- download -------------------------------------------------------------------------------------
-# Get the blobs of one image into the cache: from other nodes, or else from the client.
+# --- getting blobs into the cache: from other nodes, or else from the client ----------------------
 
 PAUSES_S = (0.2, 1.0, 3.0, 6.0)
 """The pauses between rounds over all sources that bring nothing. Then the download fails."""

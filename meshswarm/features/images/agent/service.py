@@ -391,9 +391,7 @@ class Archives:
             raise RuntimeFailure(reason, known.message) from error
 
 
-# --- pulled ---------------------------------------------------------------------------------------
-# Remove the images that this node has pulled by digest, once the cluster has long not needed them.
-#
+# --- removing images that were pulled by digest, and have long not been needed --------------------
 # The file `HEX` has the name under which an image was pulled. Its time says when the image was last
 # needed. An image that has a tag is somebody else's too, so it stays.
 

@@ -1,4 +1,4 @@
-"""Find out how many more nodes the waiting tasks need, and whether a node's tasks fit elsewhere."""
+"""Find out how many more nodes the waiting tasks need, and which nodes a pool must keep."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -270,9 +270,7 @@ def _size(group: _Group) -> tuple[int, int]:
     return group.spec.reservations.memory_bytes, group.spec.reservations.nano_cpus
 
 
-# --- kept nodes -----------------------------------------------------------------------------------
-# Decide which nodes a pool must keep. Pure.
-#
+# --- the nodes that a pool must keep --------------------------------------------------------------
 # The store refuses some steps too, but its rules cannot grow: a log must replay as it was applied.
 # So further rules belong here, and the leader checks them before it proposes a step.
 

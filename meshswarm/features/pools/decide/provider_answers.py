@@ -130,8 +130,7 @@ def named(names: Collection[str]) -> str:
     return first_few(sorted(names), MOST_NAMED)
 
 
-# --- draft ----------------------------------------------------------------------------------------
-# Collect the changes of one step of a pool, with the events that tell them.
+# --- the changes of one step of a pool, with their events -----------------------------------------
 
 RETRY_MS, MAX_RETRY_MS = 10_000, 600_000
 """The pause after a provider's first failure. It doubles up to the maximum."""
@@ -202,9 +201,7 @@ class Draft:
         )
 
 
-# --- down hosts -----------------------------------------------------------------------------------
-# Decide whether the host of a node that is down may be deleted.
-#
+# --- whether the host of a node that is down may be deleted ---------------------------------------
 # A node that is down may only be cut off, and still run its tasks. So its host stays for long, and
 # for as long as anything suggests that the network has failed.
 

@@ -128,9 +128,7 @@ def main() -> None:
     asyncio.run(_serve(Path(sys.argv[1]), charge, keys, Path(sys.argv[4])))
 
 
-# --- datagrams ------------------------------------------------------------------------------------
-# Carry promises as UDP datagrams between the nodes' addresses in the overlay.
-#
+# --- promises as UDP datagrams between the nodes' addresses in the overlay ------------------------
 # No firewall needs a rule for them. Both nodes of a pair keep sending from the same port, so each
 # host takes what arrives for an answer. A datagram is its sender's public key, and a box that only
 # the two nodes can make and open.

@@ -1,4 +1,4 @@
-"""Judge a release by the answers of its new tasks.
+"""Judge a release by the answers of its new tasks, and decide which services are busy or failing.
 
 New and old tasks are compared within short rounds, by the Cochran-Mantel-Haenszel test. So a
 database that fails for both says nothing, however the shares of the requests shift meanwhile.
@@ -224,8 +224,7 @@ def _is_telling(view: View, service: Service, serving: frozenset[int]) -> bool:
     )
 
 
-# --- requests -------------------------------------------------------------------------------------
-# Turn the counters of the entries into rates, and decide which services are busy or failing.
+# --- rates from the counters of the entries, and busy or failing services -------------------------
 
 Counters = Mapping[tuple[ServiceId, int], Counts]
 """Counts by service and revision. See `answers_in` of the entry's agent."""

@@ -260,8 +260,7 @@ async def _described(link: NodeLink, name: str) -> Description:
     return found
 
 
-# --- sending --------------------------------------------------------------------------------------
-# Send a volume to the target of its move, and check there that all of it has arrived.
+# --- sending a volume, and checking at the target that all of it has arrived ----------------------
 
 SILENCE_S = 120.0
 """How long the target waits for the next piece."""

@@ -121,10 +121,9 @@ def hooks_of(held: Held, kind: str) -> list[Hook]:
     return found.get(kind, [])
 
 
-# --- hook progress --------------------------------------------------------------------------------
-# Keep the progress of `post_start` commands in files, so that the next agent can continue.
-#
-# The files are in memory. They are lost when the host restarts, but so are the running containers.
+# --- the progress of `post_start` -----------------------------------------------------------------
+# The progress is kept in files, so that the next agent can continue. The files are in memory. They
+# are lost when the host restarts, but so are the running containers.
 
 
 class HookProgress:
@@ -172,8 +171,7 @@ class HookProgress:
                 self.forget(task_id)
 
 
-# --- launches -------------------------------------------------------------------------------------
-# Do what must follow the start of a container, even if the call that started it got no answer.
+# --- what must follow a start, even if the call that started the container got no answer ----------
 
 
 class Launches:

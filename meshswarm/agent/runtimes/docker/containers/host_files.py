@@ -1,4 +1,4 @@
-"""Provide the files of /etc that an engine does not give a container as it needs them."""
+"""Provide /etc/resolv.conf and /etc/timezone where a container would lack a working one."""
 
 import contextlib
 import posixpath
@@ -17,7 +17,7 @@ from meshswarm.network.attachment import SPANS
 from meshswarm.network.served import ENGINES_RESOLVER
 from meshswarm.store.assignments import Assignment
 
-# --- resolv conf ----------------------------------------------------------------------------------
+# --- /etc/resolv.conf -----------------------------------------------------------------------------
 # Let a container in `internal` networks ask the node's resolver itself, if its engine does not.
 #
 # The first fix of CVE-2024-29018 lets the engine's resolver pass on no query of such a container,
@@ -91,11 +91,10 @@ def without(host: Json, task_id: str) -> Json:
     return host | {"Mounts": mounts, "Binds": binds}
 
 
-# --- time zone ------------------------------------------------------------------------------------
-# Provide /etc/timezone to containers on a host that lacks the file, such as Debian 13.
-#
-# Many Compose files mount that file, and Compose starts them on any host. The file only repeats the
-# name of the zone to which /etc/localtime links, so the node can write a substitute.
+# --- /etc/timezone --------------------------------------------------------------------------------
+# Some hosts lack the file, such as Debian 13. Many Compose files mount it, and Compose starts them
+# on any host. The file only repeats the name of the zone to which /etc/localtime links, so the node
+# can write a substitute.
 
 SOURCE = "/etc/timezone"
 ETC = Path("/etc")

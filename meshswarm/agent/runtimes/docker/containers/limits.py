@@ -31,8 +31,7 @@ from meshswarm.model.volume import Mount, MountKind
 from meshswarm.network.attachment import SPANS
 from meshswarm.store.assignments import Assignment
 
-# --- limits ---------------------------------------------------------------------------------------
-# Find what an engine cannot do for a task before its container is created. Pure functions.
+# --- what an engine supports (pure functions) -----------------------------------------------------
 
 SUBPATH_SINCE = ("1.45", "26")
 """The first version of the engine's API, and of the engine, that mounts a folder of a volume."""
@@ -133,9 +132,7 @@ def _ports(probes: Probes) -> list[tuple[str, int]]:
     ]
 
 
-# --- trials ---------------------------------------------------------------------------------------
-# Check whether this node could start a service: create its container, and remove it unstarted.
-#
+# --- trials: creating a container, and removing it unstarted --------------------------------------
 # The container gets its image, its checks and its configuration from the code of a real start, and
 # the engine judges the result. Only what the cluster provides at the start is left out: volumes
 # that move, files, networks, ports, granted devices, and the namespaces of other tasks.

@@ -1,6 +1,6 @@
-"""Run the containers of `meshswarm run`. Each exists only while its pipe is open.
+"""Run the containers and tasks of `meshswarm run`. Each lives only while its pipe is open.
 
-*Invariant:* they have none of the labels of a task, so none of them is mistaken for one.
+*Invariant:* a one-off container has none of the labels of a task, so it is never mistaken for one.
 """
 
 import asyncio
@@ -240,9 +240,7 @@ def _refused(message: str) -> RuntimeFailure:
     return RuntimeFailure(Reason.CREATE_FAILED, message)
 
 
-# --- attached -------------------------------------------------------------------------------------
-# Let a task of `meshswarm run` live only while its client is attached.
-#
+# --- tasks that live only while their client is attached ------------------------------------------
 # *Invariant:* such a task never starts without a client, so its command runs at most once.
 
 CLIENT_S = 30.0

@@ -160,10 +160,9 @@ class Output:
             end(stream)
 
 
-# --- damaged log ----------------------------------------------------------------------------------
-# Read a log of the driver `json-file` in which a power cut has left zero bytes.
-#
-# The engine stops at such bytes, often without an error, so the node reads the files itself.
+# --- damaged logs ---------------------------------------------------------------------------------
+# A power cut can leave zero bytes in a log of the driver `json-file`. The engine stops at such
+# bytes, often without an error, so the node reads the files itself.
 
 MAX_RECORD_BYTES = 1 << 20
 """No record is that long: the engine cuts lines at 16 KiB."""

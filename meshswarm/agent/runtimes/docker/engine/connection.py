@@ -134,8 +134,7 @@ def cause_of(error: BaseException) -> str:
     return getattr(error, "strerror", None) or " ".join(str(error).split())[:200]
 
 
-# --- clients --------------------------------------------------------------------------------------
-# Create the SDK's clients for a Docker engine, and reuse their connections.
+# --- the SDK's clients, and the reuse of their connections ----------------------------------------
 
 START_INTERVAL_SINCE = "1.44"
 """The first version of the engine's API whose health checks have a start interval (engine 25)."""

@@ -181,11 +181,10 @@ def next_of[T](stream: Iterator[T], count: int) -> list[T]:
         return []  # closed by us, or by an engine that went away
 
 
-# --- own exits ------------------------------------------------------------------------------------
-# Find out whether a container ended by itself, from its engine's events.
-#
+# --- whether a container ended by itself ----------------------------------------------------------
 # Programs end with any exit code when asked to stop. So a container that was stopped by hand, or
-# with its engine or host, looks as if its work were done or as if it had failed. Pure functions.
+# with its engine or host, looks as if its work were done or as if it had failed. The engine's
+# events show the difference.
 
 KEPT_EVENTS = 256
 """How many events an engine remembers until it is restarted (moby, daemon/events)."""

@@ -1,4 +1,4 @@
-"""Save, load and name images in an engine. The calls block, and raise `RuntimeFailure`."""
+"""Pull, save, load and name images in an engine. Its calls block, and raise `RuntimeFailure`."""
 
 import json
 import logging
@@ -120,8 +120,7 @@ class ImageEngine(EngineConnection):
             return {str(container["ImageID"]) for container in client.containers(all=True)}
 
 
-# --- pull -----------------------------------------------------------------------------------------
-# Pull an image with the cluster's or this host's login for its registry.
+# --- pulling, with the cluster's or this host's login ---------------------------------------------
 
 STALL_S = 120.0
 """How long a pull may be silent before it is given up."""

@@ -128,10 +128,9 @@ def _credentials(payloads: tuple[bytes, ...]) -> Credentials:
         raise Invalid("the login is damaged: repeat `meshswarm registry login`") from None
 
 
-# --- registry calls -------------------------------------------------------------------------------
-# Ask registries through the engine, which knows their certificates and the host's proxy.
-#
-# The calls block, so they belong in threads.
+# --- the calls to registries ----------------------------------------------------------------------
+# The calls go through the engine, which knows the registries' certificates and the host's proxy.
+# They block, so they belong in threads.
 
 IDENTITY_SINCE = "1.53"
 """The first API version in which a containerd store tells where an image came from."""

@@ -189,8 +189,7 @@ def refusal_of(spec: TaskSpec) -> RuntimeFailure | None:
     return RuntimeFailure(Reason.IMAGE_NOT_FOUND, f"image {image} is not on this node, and {why}")
 
 
-# --- pinned ---------------------------------------------------------------------------------------
-# Find the image with exactly a task's digest: in the engine, on other nodes, or in a registry.
+# --- finding an image by its digest: in the engine, on other nodes, or in a registry --------------
 
 
 class Supply(Protocol):

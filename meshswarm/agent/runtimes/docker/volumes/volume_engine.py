@@ -216,11 +216,9 @@ def _root_of(head: bytes) -> bytes:
     return first.tobuf() + bytes(2 * tarfile.BLOCKSIZE)
 
 
-# --- filling --------------------------------------------------------------------------------------
-# Unpack an archive into an empty volume, so that no task ever gets a part of it. All calls block.
-#
-# The files go through a helper container that has only the volume and never runs. While they are
-# written, the empty volume `NAME-filling` exists as a marker.
+# --- filling an empty volume from an archive ------------------------------------------------------
+# No task may get only a part of the archive. The files go through a helper container that has only
+# the volume. While they are written, the empty volume `NAME-filling` exists as a marker.
 #
 # *Invariant:* a volume is removed only if both the marker and the helper exist, or by the call that
 # found it empty. The helper keeps restores and moves out, so the volume then has nothing else.

@@ -178,8 +178,7 @@ class LiveVolume:
         self._labels.unlink(missing_ok=True)
 
 
-# --- engine ---------------------------------------------------------------------------------------
-# Show the folders of live data to the engine as volumes. All calls block.
+# --- showing the folders of live data to the engine as volumes (all calls block) ------------------
 
 RESTART_AGAIN_S = 300.0
 """The least time between two restarts of the engine by this node."""

@@ -1,4 +1,4 @@
-"""Let clients list, read and remove the data that this node has retained."""
+"""Let clients list, read and remove this node's retained data, and let restores use its copies."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -116,8 +116,7 @@ class RetainedCalls:
         return next((retained for retained in found if retained.id == order.id), None)
 
 
-# --- pool copies ----------------------------------------------------------------------------------
-# Let restores use the snapshots and the retained data of a pool.
+# --- a pool's snapshots and retained data, for restores -------------------------------------------
 
 
 class PoolCopies:

@@ -1,6 +1,7 @@
-"""Run the pool's programs, and ask the kernel about btrfs. All failures are `OSError`s.
+"""Run the pool's programs, ask the kernel about btrfs, and judge the pool's health.
 
-The structures are those of the kernel's `include/uapi/linux/btrfs.h`.
+Programs and questions fail with `OSError`. The structures are those of the kernel's
+`include/uapi/linux/btrfs.h`.
 """
 
 import asyncio
@@ -187,8 +188,7 @@ def is_subvolume(path: Path) -> bool:
     return path.lstat().st_ino == _FIRST_INODE
 
 
-# --- pool health ----------------------------------------------------------------------------------
-# Judge whether tasks can still write to a pool, and measure what fills it.
+# --- whether tasks can still write to a pool, and what fills it -----------------------------------
 
 FULL_BYTES, FULL_S = 32 << 20, 3.0
 """A pool is full once it has had less free space for this time. Deleted snapshots free it late."""

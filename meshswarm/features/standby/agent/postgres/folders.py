@@ -155,9 +155,7 @@ class Folders:
             await self._containers.calls.run(probe)
 
 
-# --- group folder ---------------------------------------------------------------------------------
-# Describe the folder of one database in a pool: live data, a copy, or old data. Calls block.
-#
+# --- the folder of one database: live data, a copy, or old data (all calls block) -----------------
 # It has the layout of `live_volumes`, and these files beside that:
 #
 # - `folder`: the place of `PGDATA` within the volume

@@ -294,10 +294,9 @@ async def finish_recovery(containers: Containers, name: str, data: DataFolder) -
     await do(data.trim_history)
 
 
-# --- earlier wal ----------------------------------------------------------------------------------
-# Give a new copy the WAL that the archive still lacks, so that a takeover leaves no gap.
-#
-# `pg_basebackup` brings only the WAL from its own start on.
+# --- the WAL that the archive still lacks ---------------------------------------------------------
+# `pg_basebackup` brings only the WAL from its own start on. A new copy also gets the earlier WAL,
+# so that a takeover leaves no gap.
 
 MOST_BYTES = 1 << 30
 """If more WAL is lacking, none is fetched: the database has no synchronous copy meanwhile."""

@@ -24,7 +24,6 @@ from meshswarm.agent.runtimes.docker.engine.calls import Json
 from meshswarm.agent.task_record import TaskRecord
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Unavailable
-from meshswarm.features.standby.agent.postgres import psql as statements
 from meshswarm.features.standby.agent.postgres.containers import (
     SETTINGS,
     Containers,
@@ -33,7 +32,20 @@ from meshswarm.features.standby.agent.postgres.containers import (
 )
 from meshswarm.features.standby.agent.postgres.data_folder import SHUT_DOWN, digest_of
 from meshswarm.features.standby.agent.postgres.folders import GroupFolder
-from meshswarm.features.standby.agent.postgres.psql import Psql, session
+from meshswarm.features.standby.agent.postgres.psql import (
+    CARRIED,
+    FACTS,
+    HBA_LINE,
+    LOOK,
+    MARK,
+    PREPARE,
+    REMARKS,
+    SETTLE,
+    UNLOGGED,
+    Psql,
+    session,
+    verifier_of,
+)
 from meshswarm.features.standby.launch import Launch, unsafe_among
 from meshswarm.features.standby.synchrony import Link, Sight, Waiting, wal_to_keep
 from meshswarm.formats import codec
@@ -201,8 +213,8 @@ class TaskServer:
         assert own is not None, "a task of a volume group has an assignment"
         psql = await self._open.enter_async_context(self.session(is_sender=True))
         password = await self._do(self._password)
-        verifier = await self._do(statements.verifier_of, password)
-        settings = await psql.ask(statements.PREPARE.format(verifier=verifier))
+        verifier = await self._do(verifier_of, password)
+        settings = await psql.ask(PREPARE.format(verifier=verifier))
 
         def describe() -> Source:
             data = self._live.data()
@@ -213,7 +225,7 @@ class TaskServer:
                 uid=uid,
                 gid=gid,
                 system=data.control().system,
-                settings={name: str(settings[name])[:1_000] for name in statements.CARRIED},
+                settings={name: str(settings[name])[:1_000] for name in CARRIED},
             )
             self._live.save("server", codec.encode(server))
             return Source(
@@ -238,9 +250,9 @@ class TaskServer:
         return (self._live.path / "login").read_text()
 
     async def _look(self, psql: Psql) -> Sight:
-        seen = await psql.ask(statements.LOOK)
+        seen = await psql.ask(LOOK)
         if seen["loaded"] != self._loaded:
-            facts = await psql.ask(statements.FACTS.format(own_file=OWN_FILE))
+            facts = await psql.ask(FACTS.format(own_file=OWN_FILE))
             self._unsafe = await self._do(lambda: next(self._faults(facts), ""))
             self._loaded = seen["loaded"]
         if seen["names"] != _names(await self.waiting()) and not self._unsafe:
@@ -262,7 +274,7 @@ class TaskServer:
         if not facts["is_admitted"] and has_own_rules(facts):
             data = self._live.data()
             rules = data.configuration().get("pg_hba.conf", b"")
-            data.write("pg_hba.conf", f"{statements.HBA_LINE}\n".encode() + rules)
+            data.write("pg_hba.conf", f"{HBA_LINE}\n".encode() + rules)
             self._reload()
         if not facts["config_file"].startswith(MOUNTED):
             yield "its entrypoint has not passed the command's options on"
@@ -271,7 +283,7 @@ class TaskServer:
     async def settle(self) -> int:
         """Run a checkpoint, so that commits obey the settings. Return the position after it."""
         async with self.session(is_sender=True) as psql:
-            return int(await psql.ask(statements.SETTLE, None))
+            return int(await psql.ask(SETTLE, None))
 
     async def mark(self, name: str) -> Mark:
         """Return a position after all confirmed commits, even if the server has shut down."""
@@ -284,7 +296,7 @@ class TaskServer:
             mark = evolve(mark, commits=str(control))
         else:
             async with self.session(is_sender=True) as psql:
-                mark = codec.structure(await psql.ask(statements.MARK.format(name=name)), Mark)
+                mark = codec.structure(await psql.ask(MARK.format(name=name)), Mark)
         return evolve(mark, forks=forks, system=control.system)
 
     async def source(self, row: VolumeGroup) -> Source | None:
@@ -302,12 +314,12 @@ class TaskServer:
     async def remarks(self) -> tuple[str, ...]:
         """Return warnings about data that no copy protects, such as unlogged tables."""
         async with self.session() as psql:
-            found = await psql.ask(statements.REMARKS)
+            found = await psql.ask(REMARKS)
             stranger = await self._do(lambda: self._live.data().stranger())
         unlogged: list[str] = []
         for database in found["databases"]:
             async with self.session(database) as psql:
-                unlogged += await psql.ask(statements.UNLOGGED)
+                unlogged += await psql.ask(UNLOGGED)
         texts = {
             "text indexes may be wrong, since the sort order has changed": found["resorted"],
             "unlogged tables are empty after a move or a takeover": unlogged,
@@ -327,10 +339,10 @@ def has_own_rules(facts: Mapping[str, Any]) -> bool:
 
 
 def faults_in(facts: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the faults in the answer to `statements.FACTS`."""
+    """Yield the faults in the answer to `FACTS`."""
     yield from unsafe_among(facts["settings"])
     if not (facts["is_admitted"] or has_own_rules(facts)):
-        yield f"its `hba_file` needs the line `{statements.HBA_LINE}`"
+        yield f"its `hba_file` needs the line `{HBA_LINE}`"
 
 
 def _names(waiting: Waiting) -> str:

@@ -143,8 +143,7 @@ async def _started(
         yield pipe
 
 
-# --- statements -----------------------------------------------------------------------------------
-# The statements with which a node asks and prepares a primary. Each prints one line of JSON.
+# --- statements that ask and prepare a primary, each of which prints one line of JSON -------------
 
 ROLE = "meshswarm_standby"
 

@@ -254,9 +254,6 @@ class PostgresServers:
                 await self.pool.discard(path)
 
 
-# --- wiring ---------------------------------------------------------------------------------------
-# Give an agent its PostgreSQL servers.
-
 Rows = Callable[[], Mapping[str, VolumeGroup]]
 
 
