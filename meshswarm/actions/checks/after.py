@@ -1,4 +1,7 @@
-"""Warn of what a change means for volumes, ports, names, settings and capacity. Pure."""
+"""Warn of what a change means for volumes, ports, names, settings and capacity.
+
+Only `warn_of_crowding` reads from the cluster. All else is pure.
+"""
 
 from collections.abc import Collection, Iterable, Sequence
 

@@ -1,4 +1,4 @@
-// Post a form whose answer is a stream of events, as `posts.py` writes them.
+// Post a form whose answer is a stream of events, as `stream.py` writes them.
 
 /** Await `handlers[NAME](data)` for each event. Rejects with a message for the user. */
 export async function postForEvents(address, fields, handlers, signal) {

@@ -1,5 +1,5 @@
 """Translate between Docker's `ServiceSpec` and ours, in both directions. Pure.
 
-Neither can say everything that the other can. `wording` keeps what only Docker's says, and
+Neither can say everything that the other can. `writing` keeps what only Docker's says, and
 `changes` keeps what only ours says and puts the steps together.
 """
