@@ -8,9 +8,21 @@ from ipaddress import IPv4Address
 from attrs import evolve, frozen
 
 from meshswarm.actions.events import info
-from meshswarm.actions.hosts import health as checks
 from meshswarm.actions.hosts import steps
-from meshswarm.actions.hosts.health import ClusterHealth, health_of, until_working
+from meshswarm.actions.hosts.health import (
+    ClusterHealth,
+    against_entry,
+    candidates,
+    cautions,
+    firewall_lines,
+    health_of,
+    ipv6_line,
+    is_newer,
+    overlap_on,
+    restic_trouble,
+    spare_pool,
+    until_working,
+)
 from meshswarm.actions.hosts.host import Ask, Host, HostsJob, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import CREATING, PORT, PROGRAM, SETTINGS
 from meshswarm.actions.hosts.steps import NewMember
@@ -91,7 +103,7 @@ def plan_cluster(
         (host, reason)
         for host in hosts
         for reason in (
-            *checks.against_entry(host.facts, job.goal, cluster_id, runtimes),
+            *against_entry(host.facts, job.goal, cluster_id, runtimes),
             *_against_name(host, is_taken=names[host.facts.node_name] > 1),
             *(_against_restore(host) if state else _against_pool(host, hosts, pool)),
         )
@@ -154,7 +166,7 @@ def plan_node(
     :raises Conflict: with all obstacles.
     """
     facts, health = host.facts, ask(health_of)
-    reasons = list(checks.against_entry(facts, job.goal, cluster_id, runtimes))
+    reasons = list(against_entry(facts, job.goal, cluster_id, runtimes))
     # A host with a key may have joined in an attempt that failed afterwards.
     is_new, name = facts.node is None and not facts.has_key, facts.node_name
     if is_new and name in (member.name for member in health.members.values()):
@@ -168,7 +180,7 @@ def plan_node(
         reasons.append("its node was removed from the cluster: run `meshswarm uninstall` there")
     leading = [member for member in health.members.values() if member.role is MemberRole.MANAGER]
     versions = sorted({health.version_of(member.id) for member in leading})
-    if not facts.is_active and all(checks.is_newer(version, job.goal) for version in versions):
+    if not facts.is_active and all(is_newer(version, job.goal) for version in versions):
         later = " and ".join(versions)
         reasons.append(f"the managers run {later}: upgrade meshswarm on this machine first")
     reasons += filter(None, (too_old("a manager", version) for version in versions))
@@ -224,13 +236,13 @@ def _against_name(host: Host, *, is_taken: bool) -> Iterator[str]:
 
 
 def _against_pool(host: Host, hosts: Sequence[Host], pool: str) -> Iterator[str]:
-    if overlap := checks.overlap_on(host.facts, pool):
-        spare = checks.spare_pool([other.facts for other in hosts])
+    if overlap := overlap_on(host.facts, pool):
+        spare = spare_pool([other.facts for other in hosts])
         yield f"{overlap}: name a range that no host uses, as in `--network-pool {spare}`"
 
 
 def _against_restore(host: Host) -> Iterator[str]:
-    return filter(None, [checks.restic_trouble(host.facts)])
+    return filter(None, [restic_trouble(host.facts)])
 
 
 def _possible_addresses(
@@ -239,7 +251,7 @@ def _possible_addresses(
     """Return the `HOST:PORT` that each host could have, the best one first."""
     if named and len(named) != len(hosts):
         raise Invalid("give `--address` once for each host, in their order, or not at all")
-    found = checks.candidates({host.name: host.facts for host in hosts})
+    found = candidates({host.name: host.facts for host in hosts})
     used = [_ip_of(member.address) for member in health.members.values()] if health else []
     possible = {}
     for number, host in enumerate(hosts):
@@ -277,8 +289,8 @@ def _not_reached(host: Host, addresses: Sequence[str], sources: Sequence[str]) -
 
 def _firewall_advice(host: Host, sources: Sequence[str]) -> str:
     others = [source for source in sources if source not in host.facts.addresses]
-    lines = checks.firewall_lines(host.facts.firewall, others)
-    ipv6 = f"Clients of the entry over IPv6 also need `{checks.ipv6_line(host.facts.firewall)}`"
+    lines = firewall_lines(host.facts.firewall, others)
+    ipv6 = f"Clients of the entry over IPv6 also need `{ipv6_line(host.facts.firewall)}`"
     return "\n      ".join([f"{host.facts.firewall} is active. These lines open it:", *lines, ipv6])
 
 
@@ -300,11 +312,11 @@ def _warnings(host: Host, member: NewMember, sources: Sequence[str]) -> Iterator
     if host.facts.firewall:
         yield _firewall_advice(host, sources)
     # A cluster that has a pool keeps it, so no option helps.
-    if overlap := checks.overlap_on(host.facts, member.pool):
+    if overlap := overlap_on(host.facts, member.pool):
         yield f"{overlap}, so it stays outside the overlay: remove or narrow that route"
     if host.facts.is_witness and not host.facts.is_active:
         yield WITNESS_SECRETS
-    yield from checks.cautions(host.facts)
+    yield from cautions(host.facts)
 
 
 def _entry(places: Mapping[Host, NewMember], job: HostsJob, sources: Sequence[str]) -> CheckedHosts:

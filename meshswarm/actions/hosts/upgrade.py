@@ -6,10 +6,17 @@ from functools import partial
 from attrs import evolve
 
 from meshswarm.actions.events import info
-from meshswarm.actions.hosts import health as checks
 from meshswarm.actions.hosts import steps
 from meshswarm.actions.hosts.facts import Facts
-from meshswarm.actions.hosts.health import ClusterHealth, health_of, until_working
+from meshswarm.actions.hosts.health import (
+    ClusterHealth,
+    against_install,
+    cautions,
+    docker_cautions,
+    health_of,
+    is_newer,
+    until_working,
+)
 from meshswarm.actions.hosts.host import Ask, Host, HostsJob, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import GO_BACK
 from meshswarm.actions.hosts.steps import ScriptStep, SoftwareGoal
@@ -49,13 +56,13 @@ def plan_upgrade(hosts: Sequence[Host], goal: SoftwareGoal, health: ClusterHealt
         host.name: words_of([*steps.prepare(host.facts, goal), *_turn(host.facts, goal)])
         for host in sorted(hosts, key=lambda host: _rank(host, health))
     }
-    cautions = [
+    of_hosts = [
         f"{host.name}: {caution}"
         for host in hosts
-        for caution in (*checks.cautions(host.facts), *checks.docker_cautions(host.facts, goal))
+        for caution in (*cautions(host.facts), *docker_cautions(host.facts, goal))
     ]
     return Plan(
-        steps=planned, warnings=[*cautions, *_warnings(hosts, health), *lost_rights(health.view)]
+        steps=planned, warnings=[*of_hosts, *_warnings(hosts, health), *lost_rights(health.view)]
     )
 
 
@@ -68,9 +75,9 @@ def _obstacles(
         return
     if not facts.unit:
         yield "its node is not the service meshswarm: see `meshswarm help upgrade-notes`"
-    yield from checks.against_install(facts, goal)
+    yield from against_install(facts, goal)
     # An earlier release may not open the node's data.
-    if checks.is_newer(version := health.version_of(member.id), goal):
+    if is_newer(version := health.version_of(member.id), goal):
         yield f"its node has the later version {version}: upgrade meshswarm on this machine first"
     yield from _against_cut(facts, member, health)
     # Nodes that do not work come first, and their upgrade may give the majority back.

@@ -5,9 +5,9 @@ from collections.abc import Collection
 from attrs import evolve, frozen
 
 from meshswarm.actions.checks import before
-from meshswarm.actions.checks import effect as empty_volumes
 from meshswarm.actions.checks.before import rights_first
 from meshswarm.actions.checks.databases import check_databases
+from meshswarm.actions.checks.effect import EMPTY_VOLUME_TABLES, check_consent, empty_volumes
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.events import (
     Accepted,
@@ -125,7 +125,7 @@ async def plan_rollback(
     :raises Conflict: if there is no earlier revision, or if it no longer fits the cluster.
     """
     tables = (*before.TABLES, *TABLES, *HISTORY, Table.SECRETS, Table.KEPT_FILES)
-    view = await client.read(*dict.fromkeys((*tables, *empty_volumes.EMPTY_VOLUME_TABLES)))
+    view = await client.read(*dict.fromkeys((*tables, *EMPTY_VOLUME_TABLES)))
     _refuse_service(view, stack)
     left = latest_revision(view, stack)
     if left is None and number_of(view, stack):
@@ -171,7 +171,7 @@ async def plan_rollback(
         secrets=secrets or tuple(f"in the login of {login}" for login in logins),
         groups=tuple(row for row, _ in data),
         loss="; ".join(loss_in_words(*pair) for pair in data),
-        emptiness=empty_volumes.empty_volumes(view, spec.services),
+        emptiness=empty_volumes(view, spec.services),
     )
 
 
@@ -191,7 +191,7 @@ async def roll_back(
     """
     record, name, number = Recorder(tell), plan.command.name, plan.command.to
     line = f"meshswarm rollback -p {name} --to {number}{' --with-data' if plan.groups else ''}"
-    empty_volumes.check_consent(plan.emptiness, line, record, is_allowed=with_empty_volumes)
+    check_consent(plan.emptiness, line, record, is_allowed=with_empty_volumes)
     if plan.secrets and not with_secrets:
         raise Conflict(secrets_in_words(plan.secrets), hint=SECRETS_HINT)
     if plan.secrets:

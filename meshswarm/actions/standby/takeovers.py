@@ -34,13 +34,13 @@ from meshswarm.model.standby_messages import (
     RetainedOrder,
     Statuses,
 )
-from meshswarm.reports.explain import standby as standby_losses
 from meshswarm.reports.explain.standby import (
     is_deputised,
     lack_of,
     return_in_words,
     writes_in_words,
 )
+from meshswarm.reports.explain.standby import switched as switch_in_words
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.names import meant
 from meshswarm.store.lookups.standby import (
@@ -110,7 +110,7 @@ def switched(row: VolumeGroup) -> Step:
             last = now.last_switch
             is_safe = row.is_lost or (row.policy.streams and last and last.lost_ms == 0)
             if last and last.kind is TakeoverKind.LOST and not is_safe:
-                said = standby_losses.switched(view, now, last)
+                said = switch_in_words(view, now, last)
                 raise MeshswarmError(f"the last writes could not be sent: {said}")
             if row.moves_to not in (None, now.primary) and not row.is_lost:
                 where = name_of(view, now.primary)
@@ -152,7 +152,7 @@ async def await_arrival(client: Client, row: VolumeGroup, wait_s: float, tell: T
     now = view.volume_sets.get(row.id)
     if now is not None and now.last_switch is not None and now.epoch > row.epoch:
         await _await_services(client, view, now, wait_s, tell)
-        tell(info(standby_losses.switched(view, now, now.last_switch)))
+        tell(info(switch_in_words(view, now, now.last_switch)))
 
 
 async def _await_services(

@@ -44,8 +44,8 @@ from meshswarm.store.lookups.backups import RESUME, plan_of
 from meshswarm.store.view import View
 from meshswarm.store.view_encoding import view_of_slices
 lazy from meshswarm.client import Client
-lazy from meshswarm.features.backup import file as restoring
 lazy from meshswarm.features.backup.file import BackupReader, BackupWriter, Contents, Ending
+lazy from meshswarm.features.backup.file import restore as restore_state
 lazy from meshswarm.features.backup.keys import BackupSecret, Keys, Lock, new_keys
 lazy from meshswarm.node import datadir
 lazy from meshswarm.node.lifecycle import stored_state
@@ -297,9 +297,7 @@ async def _fill(
             assert stored is not None, "the first node is a manager"
             try:
                 identity, address = identity_of(settings), settings.me.address
-                await restoring.restore(
-                    stored.journal, reader, slices, identity, keys.public, address
-                )
+                await restore_state(stored.journal, reader, slices, identity, keys.public, address)
             finally:
                 await stored.journal.close()
             if origin:
