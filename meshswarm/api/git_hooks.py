@@ -124,9 +124,9 @@ async def _verified(request: Request, secret: bytes) -> bytes:
     given = [
         request.headers.get(signature, "").removeprefix("sha256=") for signature in _SIGNATURES
     ]
-    pairs = [(name, digest.encode()) for name in given for digest in digests]
+    pairs = [(sent, digest.encode()) for sent in given for digest in digests]
     pairs.append((request.headers.get("x-gitlab-token", ""), secret))
-    if not any(hmac.compare_digest(subnet.encode(), right) for subnet, right in pairs):
+    if not any(hmac.compare_digest(sent.encode(), right) for sent, right in pairs):
         raise Denied(
             "no git source has this name and this secret",
             hint="`meshswarm git keys SOURCE` shows the path and the secret of its webhook",

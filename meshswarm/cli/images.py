@@ -157,7 +157,7 @@ def images(view: View, now_ms: int, holders: Holders | None = None) -> Listing:
         image_row(view, image, name, is_pinned=image.digest in pinned, holders=holders)
         for image in sorted(
             view.images.values(),
-            key=lambda each_image: (-each_image.pushed_at_ms, each_image.digest),
+            key=lambda image: (-image.pushed_at_ms, image.digest),
         )
         for name in _shown(image)
     ]
@@ -218,5 +218,5 @@ def image_row(
 def overruled(view: View, name: str, digest: str) -> list[str]:
     """Return the stacks whose own image under a name gives way to a push of `digest` for all."""
     others = (image for image in view.images.values() if image.digest != digest)
-    names = (other for image in others for other in image.names if other.stack)
-    return sorted(image.stack for image in names if image == naming_of(view, name, image.stack))
+    names = (naming for image in others for naming in image.names if naming.stack)
+    return sorted(naming.stack for naming in names if naming == naming_of(view, name, naming.stack))

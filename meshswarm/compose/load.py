@@ -249,7 +249,7 @@ def _made(cursor: Cursor, project: Project, read: Read, look: Look | None) -> Lo
         packer = FilePacker(name, project.directory, read, withheld.look if withheld else look)
         spec = with_files(spec, root, packer)
         taken, writable, folders = packer.taken, tuple(packer.writable), tuple(packer.folders)
-        files += tuple(content for other in taken for content in other.contents)
+        files += tuple(content for part in taken for content in part.contents)
     own = root.get("x-meshswarm")
     if rehearses := own is not None and own.get("rehearse", False):
         spec = with_services(spec, with_rehearsed_updates)
@@ -303,11 +303,9 @@ def with_cron_jobs(stack: StackSpec, root: Section) -> StackSpec:
 def _without_waits(spec: ServiceSpec, scheduled: set[str], section: Section) -> ServiceSpec:
     """Return the service without its dependencies on scheduled ones, which Swarm ignores too."""
     owners = (spec.task.network_service, spec.task.pid_service, spec.task.ipc_service)
-    for other in sorted(
-        scheduled.intersection(dependency.service for dependency in spec.depends_on)
-    ):
-        which = f"{other}, which its labels run on a schedule"
-        if other in owners:
+    for job in sorted(scheduled.intersection(dependency.service for dependency in spec.depends_on)):
+        which = f"{job}, which its labels run on a schedule"
+        if job in owners:
             section.cursor.cannot_run(f"cannot share a namespace with {which}")
         else:
             section.cursor.warn(f"does not wait for {which}")
@@ -376,12 +374,12 @@ def _reworded(detail: str) -> str:
 def _needs_of_folder(root: yaml_source.Mapping | None, mounting: Container[str]) -> Iterator[str]:
     """Yield an error for each `build`, and for the `volumes` of the services in `mounting`."""
     for group in _entries(root):
-        for other in _entries(group.value) if group.key in ("services", "jobs") else ():
-            for entry in _entries(other.value):
-                place = f"{FILE}:{entry.line}: {group.key}.{other.key}.{entry.key}"
+        for workload in _entries(group.value) if group.key in ("services", "jobs") else ():
+            for entry in _entries(workload.value):
+                place = f"{FILE}:{entry.line}: {group.key}.{workload.key}.{entry.key}"
                 if entry.key == "build":
                     yield f"{place}: {_NO_FILES}"
-                elif entry.key == "volumes" and other.key in mounting:
+                elif entry.key == "volumes" and workload.key in mounting:
                     yield f"{place}: has a relative path, but {_NO_FILES}"
 
 

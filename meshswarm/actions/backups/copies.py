@@ -84,7 +84,7 @@ async def gathered(
 def full_name(view: View, copies: Sequence[Copy], text: str) -> str:
     """Return the full name of the service, slot or volume that `text` means in this folder."""
     data = data_with_copies(view, copies)
-    names = {name for other in data for name in (other.name, *other.slots, *services_of(other))}
+    names = {name for volume in data for name in (volume.name, *volume.slots, *services_of(volume))}
     return in_project(view, text, {*names, *view.stacks, *view.service_ids})
 
 

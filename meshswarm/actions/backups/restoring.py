@@ -116,7 +116,7 @@ def described(view: View, row: Restore) -> Iterator[str]:
     )
     last = max(
         (restore for restore in same if restore.id != row.id),
-        key=lambda each_restore: each_restore.version,
+        key=lambda restore: restore.version,
         default=None,
     )
     if last is not None and last.failure and last.paths == row.paths:

@@ -74,7 +74,8 @@ class Ignored:
         """Return whether an exception may match something inside an ignored folder."""
         folder += "/"
         return any(
-            error.startswith(folder) or folder.startswith(error) for error in self._exceptions
+            exception.startswith(folder) or folder.startswith(exception)
+            for exception in self._exceptions
         )
 
 
@@ -144,11 +145,11 @@ def used_paths(build: Build, text: str) -> list[str]:
     if "." in patterns or "**" in "".join(patterns) or any(path.is_symlink() for path in found):
         return list(_paths(root, "", ignored))
     paths = set()
-    for other in found:
-        path = other.relative_to(root).as_posix()
+    for entry in found:
+        path = entry.relative_to(root).as_posix()
         if path not in ignored:
             paths.add(path)
-        if other.is_dir() and (path not in ignored or ignored.may_keep_below(path)):
+        if entry.is_dir() and (path not in ignored or ignored.may_keep_below(path)):
             paths.update(_paths(root, f"{path}/", ignored))
     return sorted(paths)
 
@@ -227,7 +228,7 @@ def sources_of(build: Build, every: Sequence[Build]) -> str:
 
     :raises Invalid: if a source cannot be read.
     """
-    parts = [_own_sources(other) for other in in_order([build], every, dockerfile_of)]
+    parts = [_own_sources(needed) for needed in in_order([build], every, dockerfile_of)]
     return f"sha256:{_digest(parts)}"
 
 

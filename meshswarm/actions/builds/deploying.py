@@ -82,7 +82,7 @@ async def build_and_push(
             platform = platform_for(build, set(map(platform_of, nodes)), builder.platform)
             image_id = await _built(builder, build, platform, tell)
             actual = f"{platform or builder.platform}/"
-            fitting = [other.id for other in nodes if actual.startswith(f"{platform_of(other)}/")]
+            fitting = [node.id for node in nodes if actual.startswith(f"{platform_of(node)}/")]
             result = (image_id, fitting or None, sources)
             built |= dict.fromkeys(map(familiar, build.recipe.names), result)
         names = dict.fromkeys(familiar(name) for build in wanted for name in build.recipe.names)

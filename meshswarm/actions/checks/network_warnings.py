@@ -68,22 +68,22 @@ def pairs_apart(view: View, stack: str) -> list[Apart]:
         shared = _networks(pair[0]) & _networks(pair[1])
         if not shared or {service.spec.name for service in pair} <= only_called:
             continue
-        for other_service, other in _calls(*pair):
+        for caller, called in _calls(*pair):
             alone, there = (
-                _alone(places[other_service.id], places[other.id]),
-                _nodes(places[other.id]),
+                _alone(places[caller.id], places[called.id]),
+                _nodes(places[called.id]),
             )
             if alone and there:
                 network = min(shared, key=lambda name: (name not in view.networks, name))
                 reason = _reason(view, overlay, network, users[network], pair)
-                target = _short_name(other.spec)
+                target = _short_name(called.spec)
                 text = (
-                    f"{other_service.spec.name} on {in_words(alone)} cannot reach {target} on "
+                    f"{caller.spec.name} on {in_words(alone)} cannot reach {target} on "
                     f"{in_words(there)}: {reason}. "
-                    f"{_advice(other_service.spec, other.spec, target)}"
+                    f"{_advice(caller.spec, called.spec, target)}"
                 )
-                caller = _short_name(other_service.spec)
-                found.append(Apart(caller=caller, called=target, reason=reason, text=text))
+                source = _short_name(caller.spec)
+                found.append(Apart(caller=source, called=target, reason=reason, text=text))
                 break
     return found
 

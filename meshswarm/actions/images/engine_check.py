@@ -179,11 +179,13 @@ def other_builders(view: View, spec: ServiceSpec, image_id: str | None = None) -
     With `image_id`, only images count that have this id in an engine.
     """
     name = familiar(spec.task.image or "")
-    names = (other for image in view.images.values() for other in image.names if other.name == name)
+    names = (
+        naming for image in view.images.values() for naming in image.names if naming.name == name
+    )
     stacks = {
-        image.stack
-        for image in names
-        if (image.is_current if image_id is None else image_id and image.source_id == image_id)
+        naming.stack
+        for naming in names
+        if (naming.is_current if image_id is None else image_id and naming.source_id == image_id)
     }
     return sorted(stacks - {"", spec.stack or ""})
 
@@ -233,7 +235,7 @@ def _newer_copies(view: View, spec: ServiceSpec, image: Image, engines: Engines)
     """Yield a warning if an engine has built the name again since the cluster got it."""
     name = str(spec.task.image)
     known = {name.source_id for image in view.images.values() for name in image.names}
-    known |= {*view.images, *(other.manifest.config.digest for other in view.images.values())}
+    known |= {*view.images, *(image.manifest.config.digest for image in view.images.values())}
     places = {"this host": ("", engines.of_client.get(familiar(name)))}
     for node_id, made in engines.made_on_nodes(name).items():
         places[view.nodes[node_id].name] = (f" --from {view.nodes[node_id].name}", made)

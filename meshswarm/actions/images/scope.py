@@ -55,7 +55,7 @@ def removal(view: View, text: str, stack: str) -> RemoveImage:
     if len(stacks) == 1 and not stack:
         return RemoveImage(name=text, stack=stacks[0])
     if stacks:
-        owners = ", ".join(f"stack {other}" if other else "all stacks" for other in stacks)
+        owners = ", ".join(f"stack {owner}" if owner else "all stacks" for owner in stacks)
         raise NotFound(
             f"image {text} was pushed for {owners}",
             hint=None if stack else f"meshswarm image rm {text} --stack {stacks[0]}",

@@ -133,15 +133,15 @@ async def _release(client: Client, stack: str, now_ms: int, tell: Tell) -> None:
     if (await client.read(Table.STACKS)).stacks[stack].revision != put.builds_on:
         return
     await prefetch_images(client, view, _renewed(view, stack, due), FETCH_S, tell)
-    for other in tuple(due):
+    for service in tuple(due):
         try:
-            new = pins.pinned(other.spec, new_digest(view, other))
+            new = pins.pinned(service.spec, new_digest(view, service))
             await check_databases(client, [new])
             if held := await examine_databases(client, view, [new]):
                 raise Conflict(held[new.name])
         except MeshswarmError as error:
-            await _hold(client, stack, [other], error, tell)
-            due.remove(other)
+            await _hold(client, stack, [service], error, tell)
+            due.remove(service)
     if not due:
         return
     spec = _renewed(view, stack, due)

@@ -365,5 +365,10 @@ def _borrowers(view: View, name: str) -> set[str | None]:
     if (stack := view.stacks.get(name)) is None:
         return set()
     own = ((FileKind.CONFIG, stack.configs), (FileKind.SECRET, stack.secrets))
-    users = {user for kind, names in own for other in names for user in users_of(view, kind, other)}
+    users = {
+        user
+        for kind, names in own
+        for file_name in names
+        for user in users_of(view, kind, file_name)
+    }
     return {row.spec.stack for row in map(view.service_named, users) if row} - {name}

@@ -348,7 +348,7 @@ class FolderArchive:
                 member.pax_headers = comment
             if member.isdir():
                 waiting += (
-                    (other, f"{name}/{other.name}") for other in sorted(path.iterdir())[::-1]
+                    (child, f"{name}/{child.name}") for child in sorted(path.iterdir())[::-1]
                 )
             elif member.isreg() and found.st_nlink > 1 and self._is_exact:
                 first = linked.setdefault((found.st_dev, found.st_ino), name)

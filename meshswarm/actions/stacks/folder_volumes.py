@@ -69,17 +69,17 @@ def with_kept_data(
     A mounted path of the host stays mounted. A volume keeps its initial content: newer content of
     the project does not change the service, except a large one for a volume that is not `filled`.
     """
-    for other in writable:
-        if other.service != spec.name:
+    for folder in writable:
+        if folder.service != spec.name:
             continue
-        target, had = other.mount.target, present.task
+        target, had = folder.mount.target, present.task
         now = [mount for mount in spec.task.mounts if mount.target == target]
         kept = [mount for mount in had.mounts if mount.target == target]
         is_same_volume = bool(now) and _volumes(now) == _volumes(kept)
         is_due = any(mount.content and mount.source not in filled for mount in now)
-        if kept == [other.mount] or (is_same_volume and not is_due):
+        if kept == [folder.mount] or (is_same_volume and not is_due):
             files = (use for use in had.files if use.target == target)
-            spec = replaced(spec, target, other.targets, kept, files)
+            spec = replaced(spec, target, folder.targets, kept, files)
     return spec
 
 

@@ -110,12 +110,12 @@ def look(path: str, limit: int) -> tuple[FolderEntry, ...]:
 def _below(folder: Path, start: str) -> Iterator[FolderEntry]:
     with os.scandir(folder) as found:
         entries = sorted(found, key=os.DirEntry[str].__fspath__)
-    for other in entries:
-        path = f"{start}{other.name}"
-        entry = _entry(path, Path(other.path), other.stat(follow_symlinks=False))
+    for child in entries:
+        path = f"{start}{child.name}"
+        entry = _entry(path, Path(child.path), child.stat(follow_symlinks=False))
         yield entry
         if entry.kind is EntryKind.FOLDER:
-            yield from _below(Path(other.path), f"{path}/")
+            yield from _below(Path(child.path), f"{path}/")
 
 
 def _entry(path: str, place: Path, found: os.stat_result) -> FolderEntry:
@@ -137,8 +137,8 @@ def _entry(path: str, place: Path, found: os.stat_result) -> FolderEntry:
 def in_words(taken: Iterable[Taken]) -> str:
     """Return the sent files in one line: `nginx.conf, html (12 files, 80.0 KiB)`."""
     return ", ".join(
-        other.path
-        if other.files is None
-        else f"{other.path} ({count(other.files, 'file')}, {size(other.size)})"
-        for other in taken
+        part.path
+        if part.files is None
+        else f"{part.path} ({count(part.files, 'file')}, {size(part.size)})"
+        for part in taken
     )

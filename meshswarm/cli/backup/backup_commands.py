@@ -53,7 +53,7 @@ class CommandAfterCopy(execute.CommandAtEnd):
 
     def is_own_argument(self, word: str, own: Sequence[str], before: Sequence[str]) -> bool:
         """Return whether the word names the service or, in place of `--at`, the copy."""
-        has_at = any(other.partition("=")[0] == "--at" for other in before)
+        has_at = any(argument.partition("=")[0] == "--at" for argument in before)
         return not own or (len(own) == 1 and not has_at and _COPY.match(word) is not None)
 
 

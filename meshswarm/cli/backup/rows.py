@@ -211,8 +211,8 @@ def work_lines(view: View, now_ms: int) -> Iterator[tuple[str, str]]:
 
 def _excluded(view: View) -> list[str]:
     data = backups.data_in(view)
-    folders = {f"{other.name}/{folder}" for other in data for folder in other.skipped}
-    return sorted(folders | {other.name for other in data if other.is_excluded})
+    folders = {f"{volume.name}/{folder}" for volume in data for folder in volume.skipped}
+    return sorted(folders | {volume.name for volume in data if volume.is_excluded})
 
 
 def _by_time(view: View) -> list[Restore]:

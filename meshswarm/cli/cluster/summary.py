@@ -131,8 +131,8 @@ def summary(
     )
     lines.append(f"{nodes}, {count(services, 'service')}")
     busy = (pair for pair in (requests or {}).items() if pair[1].per_s)
-    for key, other in sorted(busy, key=lambda x: (-x[1].error_share, -x[1].per_s))[:MOST_TOLD]:
-        lines += [f"{view.services[key].spec.name}: {other}"] if key in view.services else []
+    for key, traffic in sorted(busy, key=lambda x: (-x[1].error_share, -x[1].per_s))[:MOST_TOLD]:
+        lines += [f"{view.services[key].spec.name}: {traffic}"] if key in view.services else []
     lines += verdict_lines(verdicts)
     calm = (fold.cause for fold in folds if not fold.cause.is_trouble)
     notes = [cause for cause in calm if cause.severity is NOTE or cause.code is Code.PLAIN_TRAFFIC]

@@ -119,7 +119,7 @@ def config(
     lists = {"services": services, "volumes": volumes, "images": images, "profiles": all_profiles}
     if quiet or any(lists.values()):
         for key in (key for key, is_asked in lists.items() if is_asked and not quiet):
-            sys.stdout.writelines(f"{other}\n" for other in _names_in(resolved_project, key))
+            sys.stdout.writelines(f"{name}\n" for name in _names_in(resolved_project, key))
         return
     if options.format is Format.JSON:
         resolved_project = for_json(resolved_project)

@@ -194,4 +194,4 @@ async def _gathered(client: Client, view: View) -> list[tuple[Node, KeptBackup]]
     async with asyncio.TaskGroup() as group:
         for node in view.servers():
             group.create_task(ask(node), name="list backups")
-    return sorted(found, key=lambda path: (name_parts(path[1].name), path[0].name))
+    return sorted(found, key=lambda pair: (name_parts(pair[1].name), pair[0].name))

@@ -67,7 +67,7 @@ def log_options(cursor: Cursor) -> dict[str, str]:
     places = (cursor.entries(named=True) or {}).items()
     empty = {key: "" for key, place in places if place.is_null}
     given = {
-        key: applied(value_types.text_or_number, other) for key, other in places if key not in empty
+        key: applied(value_types.text_or_number, place) for key, place in places if key not in empty
     }
     return empty | {key: value for key, value in given.items() if value is not None}
 
@@ -243,7 +243,7 @@ def hosts(cursor: Cursor) -> list[str]:
     if cursor.is_mapping:
         for name, place in (cursor.entries(named=True) or {}).items():
             given = place.items() if place.is_list else (place,)
-            found += [f"{name}:{_address(text(other))}" for other in given]
+            found += [f"{name}:{_address(text(address))}" for address in given]
         return found
     for item in cursor.items():
         given_text = applied(text, item)

@@ -206,7 +206,7 @@ _SERVICE: _Rows = (
     _yes("x-meshswarm.volumes", section, "How volumes and paths bind tasks to their nodes"),
     _yes(
         "x-meshswarm.volumes.on_lost_node",
-        choice({node.value: node for node in LostNode}),
+        choice({reaction.value: reaction for reaction in LostNode}),
         "wait (default): wait for the node; empty: start elsewhere with empty volumes",
     ),
     *_under(

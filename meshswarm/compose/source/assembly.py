@@ -229,7 +229,7 @@ class Assembler:
         if value is None or _is_null(value):
             return []
         items = value.items if isinstance(value, yaml_source.Sequence) else (value,)
-        return [self._text(other, f"include.{key}") for other in items]
+        return [self._text(item, f"include.{key}") for item in items]
 
     def _text(self, node: Node, path: str) -> str:
         if not isinstance(node, yaml_source.Scalar) or not isinstance(node.value, str):

@@ -88,18 +88,18 @@ def volume_section(view: View, data: Sequence[backups.Data]) -> Section:
     """Return the table of these volumes."""
     made, rows = backups.newest_first(view), []
     filed = {spec.volume for job in view.jobs.values() if (spec := job.spec.service.backup)}
-    for other in data:
-        tone, copies = _copies(view, other)
-        if not other.services:
+    for volume in data:
+        tone, copies = _copies(view, volume)
+        if not volume.services:
             tone = Tone.OFF
-        elif other.node_id and is_lost(view, other.node_id):
+        elif volume.node_id and is_lost(view, volume.node_id):
             tone = Tone.DOWN
-        node = _node(view, other.node_id) if other.node_id else "shared"
-        users = joined([workload_link(view, name) for name in other.services]) or "no service"
-        last = _last_backup(made, other)
-        if last == "none" and tone is Tone.OK and other.name not in filed:
+        node = _node(view, volume.node_id) if volume.node_id else "shared"
+        users = joined([workload_link(view, name) for name in volume.services]) or "no service"
+        last = _last_backup(made, volume)
+        if last == "none" and tone is Tone.OK and volume.name not in filed:
             tone, last = Tone.WARN, Stress("none")
-        rows.append(Row((other.name, node, users, copies, last), tone))
+        rows.append(Row((volume.name, node, users, copies, last), tone))
     heads = ("Volume", "Node", "Used by", "Standby", "Last backup")
     return Section("Volumes", heads, worst_first(rows))
 

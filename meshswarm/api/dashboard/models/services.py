@@ -288,7 +288,7 @@ def revert_button(view: View, service: Service) -> Button | None:
     stable = (
         view.revisions[service.id].get(rollout.stable_revision) if rollout.is_under_way else None
     )
-    earlier = max(kept, key=lambda folder: folder.number, default=stable)
+    earlier = max(kept, key=lambda revision: revision.number, default=stable)
     if earlier is None or earlier.number == service.revision:
         return None
     tag, present = _tag(earlier.task), _tag(service.spec.task)

@@ -220,8 +220,8 @@ def events_of(view: View, states: Iterable[ServiceState], nodes: Sequence[Node])
 def without_repeats(events: Iterable[Event]) -> list[Repeated]:
     """Return the latest of each kind of event, with the number of its kind, the latest first."""
     alike: dict[Event, list[Event]] = {}
-    for other in sorted(events, key=lambda event: -event.at_ms):
-        alike.setdefault(evolve(other, at_ms=0, id=""), []).append(other)
+    for event in sorted(events, key=lambda event: -event.at_ms):
+        alike.setdefault(evolve(event, at_ms=0, id=""), []).append(event)
     return [Repeated(**asdict(x[0], recurse=False), times=len(x)) for x in alike.values()]
 
 

@@ -221,8 +221,8 @@ def _connected(
     task: TaskSpec, posted: list[Json], around: Surroundings, found: Findings
 ) -> TaskSpec:
     uses: dict[str, NetworkUse] = {}
-    for other in posted:
-        target = other["Target"]
+    for attachment in posted:
+        target = attachment["Target"]
         if target in MODES:
             if len(posted) > 1:
                 found.warnings.append(
@@ -240,8 +240,10 @@ def _connected(
         found.warnings += network.warnings
         uses[target] = evolve(
             network.use,
-            aliases=tuple(other.get("Aliases", ())),
-            endpoint={"driver_opts": other["DriverOpts"]} if "DriverOpts" in other else {},
+            aliases=tuple(attachment.get("Aliases", ())),
+            endpoint={"driver_opts": attachment["DriverOpts"]}
+            if "DriverOpts" in attachment
+            else {},
         )
     return evolve(task, networks=tuple(uses.values()))
 
