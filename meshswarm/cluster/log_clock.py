@@ -93,13 +93,12 @@ class LogClock:
             self._is_correcting, self._basis = False, None
 
 
-# --- agreed clock ---------------------------------------------------------------------------------
-# Tell the time on which the managers' clocks agree, so that one wrong clock moves nothing.
-#
+# --- the time on which the managers agree, so that one wrong clock moves nothing ------------------
 # The agreed time runs on this host's steady clock, and follows the median of the voters' wall
 # clocks. Two clocks that disagree have no median, and any time between them stands. A single
 # manager has nobody to compare with, and so a step of the clocks is believed only after it has
 # lasted for a while, as in NTP (RFC 5905, "stepout").
+
 
 TOLERANCE_MS = 2_000
 """Clocks that differ by no more than this agree. That includes the delay of a manager's report."""

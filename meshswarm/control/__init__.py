@@ -1,9 +1,9 @@
 """Decide what the leader changes in the cluster.
 
 `decide(view, dirty, liveness, policy, now_ms)` makes one pass and returns its commands. The order
-of a pass: `owners` and `volumes` (which only record), `nodes`, `standby` and `jobs`; then for each
-service `services` (with `rollouts`), `scheduling` and `services.reconcile`; then an explanation for
-each waiting task; finally the nodes of `standby` copies, and the outcomes of `stack_revisions`.
+of a pass: the records of owners and `volumes`, then `nodes`, `standby` and `jobs`; then for each
+service `services` (with `rollouts`), `scheduling` and the removal of old rows; then an explanation
+for each waiting task; finally the nodes of `standby` copies, and the outcomes of `stack_revisions`.
 
 *Invariants:*
 
@@ -17,7 +17,7 @@ each waiting task; finally the nodes of `standby` copies, and the outcomes of `s
 - Claims on a node's capacity are derived from the view, and `scheduling.fit` judges by them.
 - The cost of a pass follows the size of the change, not of the cluster.
 
-`pass_cache` keeps results for the next pass, to save time. It never changes a decision.
+`pass_state.Kept` keeps results for the next pass, to save time. It never changes a decision.
 
 Deliberately absent: clocks, heartbeats and probes (`cluster` passes them in as values), and the
 decisions of agents (`agent.plan`).

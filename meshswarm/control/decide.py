@@ -87,10 +87,12 @@ def decide(
     suspects: dict[PassState, tuple[NodeId, ...]] = {}
 
     def attempt(replaceable: Set[TaskId] | None, spared: Set[ServiceId], first: bool) -> PassState:
-        one = PassState(view, now_ms, kept=kept, most=most, replaceable=replaceable, spared=spared)
-        one.successors_first = first
-        suspects[one] = _run_steps(one, dirty, liveness, policy)
-        return one
+        tried = PassState(
+            view, now_ms, kept=kept, most=most, replaceable=replaceable, spared=spared
+        )
+        tried.successors_first = first
+        suspects[tried] = _run_steps(tried, dirty, liveness, policy)
+        return tried
 
     state = without_stranded(attempt)
     if kept is not None:
@@ -202,11 +204,11 @@ def _settle(state: PassState, service_id: ServiceId) -> None:
             return
 
 
-# --- attempts -------------------------------------------------------------------------------------
-# Make a pass again until it takes no task away whose successor lacks a node.
-#
-# Only the end of a pass shows whether the successors have nodes: other tasks may have used up the
-# resources, or other commands may fill the pass.
+# --- repeating a pass -----------------------------------------------------------------------------
+# A pass is made again until it takes no task away whose successor lacks a node. Only the end of a
+# pass shows whether the successors have nodes: other tasks may have used up the resources, or other
+# commands may fill the pass.
+
 
 Attempt = Callable[[Set[TaskId] | None, Set[ServiceId], bool], PassState]
 """Makes the pass. It takes the tasks that may be replaced (None: any), the services whose tasks may
@@ -282,8 +284,8 @@ def _without_nodes(state: PassState) -> set[ServiceId]:
     return {task.service_id for task in tasks if state.successors_of(task)}
 
 
-# --- pass cause -----------------------------------------------------------------------------------
-# Say which nodes and services a pass was about, for `meshswarm cluster log`.
+# --- the subjects of a pass, for `meshswarm cluster log` ------------------------------------------
+
 
 MAX_NAMES = 3
 """How many nodes, and how many services, `Decision.cause` names; it counts the others."""
@@ -309,10 +311,9 @@ def cause_of(state: PassState) -> str:
     )
 
 
-# --- owners ---------------------------------------------------------------------------------------
-# Record who owns what outlives a stack: its volumes, and its name.
-#
-# This step comes before any task is placed, so a volume has an owner before it has data.
+# --- owners of volumes and of stacks' names -------------------------------------------------------
+# Both outlive their stack. Owners are recorded before any task is placed, so a volume has an owner
+# before it has data.
 
 
 def record_owners(state: PassState, changed: frozenset[Key] | None) -> None:

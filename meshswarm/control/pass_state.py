@@ -247,7 +247,7 @@ class PassState:
     def may_replace(self, task: Task) -> bool:
         """Return whether this pass may replace the task if its successor seems to find a node.
 
-        After a first attempt at a pass, `attempts` allows fewer tasks, or spares whole services.
+        After a first attempt at a pass, `decide` allows fewer tasks, or spares whole services.
         """
         is_replaceable = self._replaceable is None or task.id in self._replaceable
         return is_replaceable and task.service_id not in self._spared
@@ -337,8 +337,10 @@ class PassState:
         """
         before, touched = self.before, self._transaction.touched
         if self._sorted_in != len(touched):
-            for other, task_ids in by_node(before, self.view, touched[self._sorted_in :]).items():
-                self._changed_on.setdefault(other, set()).update(task_ids)
+            for changed_node, task_ids in by_node(
+                before, self.view, touched[self._sorted_in :]
+            ).items():
+                self._changed_on.setdefault(changed_node, set()).update(task_ids)
             self._sorted_in = len(touched)
         load = self._kept.loads.of(self.before, node_id)
         if node_id not in self._changed_on:
@@ -442,10 +444,6 @@ class PassState:
                     self.loads.pop(node_id, None)
             case _:
                 return
-
-
-# --- pass cache -----------------------------------------------------------------------------------
-# Keep results of one pass for the next one.
 
 
 @define

@@ -1,4 +1,4 @@
-"""Virtual time, and the event loops of simulated processes.
+"""Virtual time, the event loops of simulated processes, and the error that ends a simulation.
 
 Time jumps from one event to the next. Each process has its own `EventLoop`, so production code runs
 in it unchanged. When a process dies, so do all its tasks; while it is paused, they stand still.
@@ -458,10 +458,6 @@ async def _watched(coroutine: Coro[None]) -> None:
 def _ms(delay_s: float) -> int:
     """Return milliseconds, rounded up. A rounding error of the float does not count."""
     return max(0, -int(-(1_000 * delay_s - 1e-6) // 1))
-
-
-# --- violation ------------------------------------------------------------------------------------
-# The error that ends a simulated run because a rule was broken.
 
 
 class Violation(SystemExit):

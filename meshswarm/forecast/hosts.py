@@ -1,4 +1,4 @@
-"""A simulated host: everything that outlives the node's process."""
+"""The shape of a simulated cluster, and its hosts: everything that outlives a node's process."""
 
 import random
 from collections.abc import Iterator
@@ -20,9 +20,6 @@ from meshswarm.model.service import RuntimeKind, TaskSpec
 from meshswarm.model.task import TaskStatus
 from meshswarm.store.assignments import Assignment
 
-# --- shape ----------------------------------------------------------------------------------------
-# The size, limits and timing of a simulated cluster.
-
 TICK_MS = 50
 ELECTION_TICKS = 20
 """The shortest election timeout, as in a manager's default settings: 1 s."""
@@ -40,7 +37,7 @@ EPOCH_MS = 1_700_000_000_000
 
 @frozen(kw_only=True)
 class Shape:
-    """The constants of one world."""
+    """The size, limits and timing of a simulated cluster."""
 
     is_bare: bool = False
     """Whether there are only managers with a simple register: no agents, control loop or tasks."""
@@ -123,8 +120,6 @@ def random_shape(rng: random.Random, managers: int, *, is_bare: bool) -> Shape:
         return evolve(shape, max_tasks_on_loop=-1 if is_bare else 3)
     return shape
 
-
-# --- hosts ----------------------------------------------------------------------------------------
 
 DISTURBED_MS = 8_000
 """After a disturbance, an agent gets this long to stop the tasks that it should have stopped.
@@ -244,7 +239,7 @@ class Host:
     def running(self) -> list[TaskId]:
         """Return the tasks that run here."""
         held = self.runtime.board.all()
-        return [other.task_id for other in held if other.state is HeldState.RUNNING]
+        return [task.task_id for task in held if task.state is HeldState.RUNNING]
 
     def work(self, task_id: TaskId) -> None:
         """Let a task that has just started end by itself later, if it has the command `WORK`."""

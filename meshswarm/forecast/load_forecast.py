@@ -159,12 +159,11 @@ def _why_too_few(verdict: ScalingDecision, supply: Supply) -> str:
     return "; ".join(reasons) or "new replicas take time to be added and to start"
 
 
-# --- load traces ----------------------------------------------------------------------------------
-# Play load traces against a rule of autoscaling, second by second.
-#
+# --- playing load traces against a rule of autoscaling, second by second --------------------------
 # A service is a number of replicas that share the load evenly. A new replica serves after a delay.
 # The rule sees the load as a mean over some seconds, and late. Load is counted in replicas: 3.5
 # keeps three and a half replicas fully busy.
+
 
 HOUR_S, DAY_S = 3_600, 86_400
 

@@ -312,8 +312,8 @@ def _is_ready(now: View, later: VolumeGroup) -> bool:
     return any(later.standby(node_id) and not why_cannot_start(now, row, node_id) for node_id in up)
 
 
-# --- caveats --------------------------------------------------------------------------------------
-# Find the exceptions of a verdict: why a service stays down, and which data no copy has. Pure.
+# --- caveats: why a service stays down, and which data no copy has --------------------------------
+
 
 WHO = "{who}"
 """Stands for the services in a sentence, until `merged` has collected them."""

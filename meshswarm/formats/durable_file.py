@@ -1,14 +1,13 @@
-"""Write the files of a node: replace a small one in one step, and keep the log within its limit."""
+"""Write the files of a node: replace a small one in one step, and keep the log within its limit.
+
+A crash or power cut leaves the old content of a replaced file, or the new one.
+"""
 
 import logging
 import os
 import sys
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
-
-# --- durable file ---------------------------------------------------------------------------------
-# Replace a small file in one step, so that a crash or power cut leaves the old content or the
-# new.
 
 
 def replace_file(path: Path, data: bytes, mode: int = 0o600) -> None:
@@ -35,9 +34,6 @@ def sync_folder(folder: Path) -> None:
     finally:
         os.close(directory)
 
-
-# --- log file -------------------------------------------------------------------------------------
-# Keep the log file to which this process's standard error goes within a limit.
 
 MAX_BYTES = 4 << 20
 """A file of this size is renamed to `NAME.1`, and replaces the earlier file of that name."""

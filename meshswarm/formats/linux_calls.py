@@ -49,8 +49,8 @@ def _call(function: str, *arguments: int | bytes | None) -> int:
     return result
 
 
-# --- memory files ---------------------------------------------------------------------------------
-# Pass a secret to another program as a file that never reaches a disk.
+# --- files in memory ------------------------------------------------------------------------------
+# Such a file passes a secret to another program, and never reaches a disk.
 
 
 @contextmanager

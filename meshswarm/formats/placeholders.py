@@ -91,11 +91,10 @@ def _replaced(text: str, value_of: Callable[[str], str], *, label: str | None) -
     return _ANY.sub(put_in, text) if "{{" in text else text
 
 
-# --- file templates -------------------------------------------------------------------------------
-# Fill in configs and secrets that were created with Docker's `--template-driver golang`.
-#
+# --- configs and secrets that were created with Docker's `--template-driver golang` ---------------
 # This is the part of Go's `text/template` that has no logic: placeholders, the functions `env`,
 # `secret` and `config`, strings, comments, and the marks `{{-` and `-}}`.
+
 
 MAX_FILLED_BYTES = 5_000_000
 """The largest content that a template may produce. The task of a larger one fails."""

@@ -151,8 +151,9 @@ def _flat(metadata: str, recipient: str, *, quote: str) -> list[str]:
     ]
 
 
-# --- age keys -------------------------------------------------------------------------------------
-# Write an X25519 key in the notation of age (age-encryption.org/v1), which is Bech32 (BIP 173).
+# --- keys of age ----------------------------------------------------------------------------------
+# An X25519 key is written in Bech32 (BIP 173), as age-encryption.org/v1 specifies.
+
 
 _DIGITS = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
 _GENERATOR = (0x3B6A57B2, 0x26508E6D, 0x1EA119FA, 0x3D4233DD, 0x2A1462B3)

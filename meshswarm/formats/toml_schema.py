@@ -247,10 +247,10 @@ def _shown(value: object) -> str:
     return f"{value!r:.80}"
 
 
-# --- pasted text ----------------------------------------------------------------------------------
-# Find what comes along when a file is copied from a web page: odd spaces and code fences.
-#
-# Parsers stumble over them with a message about something else, often in a later line.
+# --- text that was copied from a web page ---------------------------------------------------------
+# Odd spaces and code fences come along with it. Parsers stumble over them with a message about
+# something else, often in a later line.
+
 
 MAX_LINES = 10
 """How many lines are named."""

@@ -1,4 +1,4 @@
-"""Put numbers, sizes, durations and lists of names into words for people."""
+"""Put numbers, sizes, durations and lists into words, and make others' text safe to show."""
 
 import re
 from collections.abc import Sequence
@@ -99,10 +99,10 @@ def _short_span(ms: int) -> str:
     return f"{hours}h{minutes:02}m" if minutes else f"{hours}h"
 
 
-# --- plain text -----------------------------------------------------------------------------------
-# Remove control characters from text that containers, hosts or other users have written.
-#
-# A terminal obeys them: they can set its title, hide or forge lines, or write to the clipboard.
+# --- text that containers, hosts or other users have written --------------------------------------
+# A terminal obeys the control characters in such text: they can set its title, hide or forge lines,
+# or write to the clipboard.
+
 
 _CONTROLS = re.compile(
     r"(?:\x1b\[|\x9b)[0-?]*[ -/]*[@-~]"  # colours and cursor movements (ECMA-48)

@@ -1,9 +1,9 @@
 """Carry messages, calls and streams between nodes over CURVE-encrypted ZeroMQ.
 
 Reading order: `peers` and `limits` (values), `frames` (the bytes), `channel` (the conversation on
-one lane) with its halves `outgoing_calls` and `incoming_calls`, `listener` and `dialer` (the
-connections), `joiners` (unknown keys), `name_resolution` (host names to addresses), `links` (what
-callers use), `endpoint` (all of it behind one class).
+one lane), `channel_calls` (its calls and streams), `listener` and `dialer` (the connections),
+`joiners` (unknown keys), `name_resolution` (host names to addresses), `links` (what callers use),
+`endpoint` (all of it behind one class).
 
 Invariants:
 

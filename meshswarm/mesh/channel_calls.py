@@ -27,8 +27,8 @@ from meshswarm.mesh.send_queue import SendQueue
 from meshswarm.mesh.shared_state import DropCause, PeerStanding, SharedState
 from meshswarm.mesh.socket_reader import Sent
 
-# --- outgoing calls -------------------------------------------------------------------------------
-# Send a channel's outgoing calls and streams, and wait for their answers.
+# --- outgoing calls and streams -------------------------------------------------------------------
+
 
 OpenCall = tuple[asyncio.Future[Reply], float, str]
 """The future for the answer, its deadline on the loop's clock, and the words for an error if no
@@ -184,9 +184,8 @@ class OutgoingCalls:
         self._site.faults.note(DropCause.LATE, self._name, "an answer that nobody awaits")
 
 
-# --- streams --------------------------------------------------------------------------------------
-# Control the flow of a stream: the reader grants credit, and each chunk that is sent spends
-# one.
+# --- flow control of streams ----------------------------------------------------------------------
+# The reader grants credit, and each chunk that is sent spends one unit of it.
 
 
 class ChunkReader:
@@ -264,8 +263,8 @@ class Credit:
         self._left -= 1
 
 
-# --- incoming calls -------------------------------------------------------------------------------
-# Serve a channel's incoming calls and streams with handlers.
+# --- incoming calls and streams -------------------------------------------------------------------
+
 
 logger = logging.getLogger(__name__)
 

@@ -154,11 +154,10 @@ class Link:
         return channel
 
 
-# --- child link -----------------------------------------------------------------------------------
-# Carry calls and streams between a node and its own child process, over a pair of sockets.
-#
+# --- a link between a node and its own child process, over a pair of sockets ----------------------
 # The child has no key. It acts as the caller that the node names, for as long as the node serves
 # the socket. A message is the number of its frames, and each frame after its length.
+
 
 WAITING_BYTES = 1 << 20
 """While more bytes than this wait for the other process, the connection counts as busy."""

@@ -361,13 +361,12 @@ def _bind_error(error: zmq.ZMQError, address: str) -> Conflict | Invalid:
     )
 
 
-# --- identity takeover ----------------------------------------------------------------------------
-# Hold up a newer process with a node's identity until the older one is known to be gone.
-#
+# --- holding up a newer process with a node's identity until the older one is gone ----------------
 # If a node's folder is copied to another host, the copy contains the node's key. The process there
 # is newer than the real one, and would take over the identity. So its messages wait while the older
 # process is asked whether it lives. A node that restarts is let in at once, since the connections
 # of its earlier process are closed.
+
 
 GONE_S = 4.0
 """An older process that has not answered for this long is gone. TCP closes the connections of a

@@ -1,5 +1,4 @@
-"""Hold what all channels of one endpoint share: our identity, what we know of each peer, our
-handlers."""
+"""Hold what an endpoint's channels share: its identity, peers, handlers and counts of drops."""
 
 import asyncio
 import itertools
@@ -192,8 +191,9 @@ def refused_twin(name: str, told_by: str) -> Conflict:
     )
 
 
-# --- drop counts ----------------------------------------------------------------------------------
-# Count dropped messages and other faults by cause, and log each once per source and minute.
+# --- dropped messages and other faults ------------------------------------------------------------
+# They are counted by cause, and each is logged once per source and minute.
+
 
 logger = logging.getLogger(__name__)
 

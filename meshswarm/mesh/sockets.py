@@ -1,5 +1,4 @@
-"""Create our ZeroMQ sockets, with a reason for each option, and read the events of their
-monitors."""
+"""Create our ZeroMQ sockets, read the events of their monitors, and decide who may connect."""
 
 from collections.abc import Callable, Sequence
 from enum import Enum
@@ -141,12 +140,11 @@ def descriptor_of(frame: zmq.Frame) -> int:
 _DESCRIPTOR = int(zmq.SRCFD)
 
 
-# --- authenticator --------------------------------------------------------------------------------
-# Decide who may connect, once per handshake (ZAP, ZeroMQ RFC 27).
-#
-# This replaces pyzmq's authenticator, so that it runs on our event loop: while the loop hangs,
+# --- authentication, once per handshake (ZAP, ZeroMQ RFC 27) --------------------------------------
+# `Authenticator` replaces that of pyzmq, so that it runs on our event loop: while the loop hangs,
 # nobody can connect. ZAP cannot close an open connection: `connections` does that, and the listener
 # checks the allow list again for each new lane.
+
 
 ADDRESS = "inproc://zeromq.zap.01"
 DOMAIN = b"meshswarm"

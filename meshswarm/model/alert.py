@@ -172,8 +172,8 @@ class Notification:
     version: Version = Version(0)
 
 
-# --- alert target ---------------------------------------------------------------------------------
-# Read the URL or command of a receiver. No error repeats the text, which may be a secret.
+# --- a receiver's URL or command ------------------------------------------------------------------
+# No error repeats the text, which may be a secret.
 
 
 class Payload(Enum):

@@ -237,8 +237,8 @@ class Scaling:
         )
 
 
-# --- task load ------------------------------------------------------------------------------------
-# Define what the leader asks agents about the load of tasks, and their answers.
+# --- what the leader asks agents about the load of tasks, and their answers -----------------------
+
 
 USAGE_METHOD, COMMAND_METHOD = "load.usage", "load.command"
 

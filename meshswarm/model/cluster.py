@@ -4,9 +4,6 @@ from attrs import frozen
 
 from meshswarm.ids import Version
 
-# --- cluster defaults -----------------------------------------------------------------------------
-# Define what a cluster chooses for a new stack whose file does not say.
-
 DEFAULTS = "defaults"
 """The key of the only row."""
 
@@ -18,10 +15,6 @@ class ClusterDefaults:
     standby: bool = False
     """Whether a new stack is protected as with `standby: auto`."""
     version: Version = Version(0)
-
-
-# --- cluster lock ---------------------------------------------------------------------------------
-# Define the lock of a cluster, which keeps restarted managers waiting for a key.
 
 
 @frozen(kw_only=True)

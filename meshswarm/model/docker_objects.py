@@ -9,9 +9,6 @@ from meshswarm.model.network import NetworkUse
 from meshswarm.model.node import NodeRole
 from meshswarm.model.service import ServiceSpec
 
-# --- docker objects -------------------------------------------------------------------------------
-# Define what the cluster keeps for clients of Docker's API.
-
 
 @frozen(kw_only=True)
 class PostedService:
@@ -39,9 +36,6 @@ class DeclaredNetwork:
     created_at_ms: int = 0
     version: Version = Version(0)
 
-
-# --- docker swarm ---------------------------------------------------------------------------------
-# Define the swarm as which Docker's API shows the cluster.
 
 SWARM = "swarm"
 """The key of the only row."""

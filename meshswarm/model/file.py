@@ -123,9 +123,6 @@ OF_ONE_OFF = "meshswarm.one-off"
 """The label of a config or secret that is deleted with the `run` that uses it."""
 
 
-# --- config ---------------------------------------------------------------------------------------
-# Define configs: the cluster keeps a config's content and gives it to tasks as a file.
-
 OWNER_LABEL = "io.meshswarm.stack"
 """The label of a config or secret with the name of the stack whose Compose file defines it."""
 

@@ -297,8 +297,8 @@ def summary_of(reason: str) -> str:
     return reason.partition("\n")[0]
 
 
-# --- git messages ---------------------------------------------------------------------------------
-# Define the calls with which admins ask a manager for the logins and keys of git sources.
+# --- calls with which admins ask a manager for the logins and keys of sources ---------------------
+
 
 LOGIN, KEYS, PORT = "git.login", "git.keys", "git.port"
 

@@ -1,4 +1,7 @@
-"""Tell which mounts of a service hold data on one host, and which hold data that hosts share."""
+"""Tell which mounts of a service hold data on one host, and which hold data that hosts share.
+
+The mounts also decide in which order a service replaces its tasks, if its user has named none.
+"""
 
 import posixpath
 import re
@@ -138,13 +141,13 @@ def _type_of(mount: Mount) -> str:
 
 def is_shared_path(service: ServiceSpec, path: str) -> bool:
     """Return whether the service says that all hosts have the same content at this path."""
-    return any(is_within(path, other) for other in paths_in(service, SHARED_PATHS))
+    return any(is_within(path, shared) for shared in paths_in(service, SHARED_PATHS))
 
 
 def paths_in(service: ServiceSpec, label: str) -> list[str]:
     """Return the absolute paths that this label of the service lists."""
     listed = (part.strip() for part in service.labels.get(label, "").split(","))
-    return [posixpath.normpath(container) for container in listed if is_path(container)]
+    return [posixpath.normpath(path) for path in listed if is_path(path)]
 
 
 def data_paths(service: ServiceSpec, task: TaskSpec | None = None) -> tuple[str, ...]:
@@ -156,8 +159,8 @@ def data_paths(service: ServiceSpec, task: TaskSpec | None = None) -> tuple[str,
         return ()
     written = (path_of(mount) for mount in (task or service.task).mounts if not mount.read_only)
     own = [path for path in written if path and not is_of_host(path)]
-    own = [address for address in own if address not in paths_in(service, SPECIAL_FILES)]
-    return tuple(dict.fromkeys(address for address in own if not is_shared_path(service, address)))
+    own = [path for path in own if path not in paths_in(service, SPECIAL_FILES)]
+    return tuple(dict.fromkeys(path for path in own if not is_shared_path(service, path)))
 
 
 def fenced(service: ServiceSpec, task: TaskSpec) -> TaskSpec:
@@ -227,8 +230,8 @@ def _never_moves(service: ServiceSpec, task: TaskSpec) -> bool:
     return is_pinned or waits or task.restart.condition is RestartCondition.NONE
 
 
-# --- update order ---------------------------------------------------------------------------------
-# Tell in which order a service replaces its tasks if its user has named none.
+# --- the order of updates -------------------------------------------------------------------------
+
 
 _OWN_ADDRESSES = frozenset({"ipv4_address", "ipv6_address", "mac_address"})
 

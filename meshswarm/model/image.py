@@ -161,8 +161,9 @@ def platform_of(text: str) -> str:
     return f"{system}/{ARCHITECTURES.get(architecture, architecture)}"
 
 
-# --- image messages -------------------------------------------------------------------------------
-# Define what clients, agents and managers tell each other about images. None of it is stored.
+# --- messages about images ------------------------------------------------------------------------
+# Clients, agents and managers send these to each other. None of them is stored.
+
 
 FIND, DUTIES = "image.find", "image.duties"
 """The methods of managers."""

@@ -175,8 +175,8 @@ class Run:
     version: Version = Version(0)
 
 
-# --- cron labels ----------------------------------------------------------------------------------
-# Read the labels of swarm-cronjob, with which users of Swarm run a service on a schedule.
+# --- the labels of swarm-cronjob, with which users of Swarm run a service on a schedule -----------
+
 
 PREFIX = "swarm.cronjob."
 

@@ -5,8 +5,8 @@ from attrs import field, frozen
 from meshswarm.ids import Version
 from meshswarm.model.task import Task
 
-# --- kept logs ------------------------------------------------------------------------------------
-# Define the logs that nodes keep of removed tasks, and the calls that read them.
+# --- logs that nodes keep of removed tasks --------------------------------------------------------
+
 
 LIST_KEPT, READ_KEPT = "kept_logs.list", "kept_logs.read"
 
@@ -45,8 +45,8 @@ class KeptRequest:
     """The only stacks that the caller may read; None for all."""
 
 
-# --- last words -----------------------------------------------------------------------------------
-# Define last words: the end of a failed task's output, which the managers keep.
+# --- last words: the end of a failed task's output, which the managers keep -----------------------
+
 
 MAX_LINES = 40
 

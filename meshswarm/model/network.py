@@ -1,4 +1,4 @@
-"""Define networks, published ports, and how a node is connected with the others."""
+"""Define networks, their addresses, published ports, and how a node is connected with others."""
 
 import re
 import zlib
@@ -230,6 +230,7 @@ def is_ndots(option: str) -> bool:
 # - 1,536 to 4,094: tasks
 #
 # *Invariant:* no allocator has a state. An address is in use exactly while a row has it.
+
 
 PREFIX = 20
 """The prefix length of each subnet."""

@@ -7,9 +7,6 @@ from attrs import field, frozen
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.model.node import NodeRole
 
-# --- roster ---------------------------------------------------------------------------------------
-# Define what a node has to know about the other members when it starts.
-
 
 @frozen(kw_only=True)
 class KnownManager:
@@ -42,9 +39,6 @@ class Roster:
     is_removed: bool = False
     """Whether the node was removed from the cluster, and can never return."""
 
-
-# --- joining --------------------------------------------------------------------------------------
-# Define what a host that joins and a manager say to each other.
 
 JOIN = "join"
 """The call with which a host asks to become a member."""

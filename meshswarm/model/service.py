@@ -20,9 +20,6 @@ from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import LostNode, Mount
 from meshswarm.model.volume_backup import BackupSpec
 
-# --- dependency -----------------------------------------------------------------------------------
-# Define the dependencies of a service: other services that must reach a condition first.
-
 
 class Condition(Enum):
     """The condition that a service must reach for those that depend on it (Compose
@@ -44,9 +41,6 @@ class Dependency:
     """Whether to wait for the other service even if it is missing or fails."""
     restarts: bool = False
     """Whether an update or a restart of the other service restarts this one too."""
-
-
-# --- service --------------------------------------------------------------------------------------
 
 
 class RuntimeKind(Enum):
@@ -351,10 +345,6 @@ class Revision:
     """The service's last dependencies. They decide which services stop first after the service is
     removed."""
     created_at_ms: int
-
-
-# --- service labels -------------------------------------------------------------------------------
-# Fill in a service's labels where its tasks refer to them: `{{.Service.Labels}}`.
 
 
 def with_labels(spec: ServiceSpec) -> ServiceSpec:

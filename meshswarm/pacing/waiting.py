@@ -6,19 +6,12 @@ from collections import deque
 from collections.abc import Awaitable, Iterable, Iterator
 from contextlib import suppress
 
-# --- waiting --------------------------------------------------------------------------------------
-# Pause a loop until something wakes it up, or until its next round is due.
-
 
 async def wait_at_most(timeout_s: float | None, work: Awaitable[object]) -> None:
     """Wait for the work, and cancel it without an error after `timeout_s`. None sets no limit."""
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await work
-
-
-# --- loop turns -----------------------------------------------------------------------------------
-# Share the event loop between coroutines that have much to do at the same instant.
 
 
 class Turns:
@@ -64,9 +57,6 @@ class Turns:
         else:
             self._is_counting = False
 
-
-# --- thread pace ----------------------------------------------------------------------------------
-# Slow down long work in a thread, so that it leaves time for the event loop.
 
 MAX_PAUSE_S = 1.0
 """The longest pause between two slices. A slice seems long if the process was suspended."""

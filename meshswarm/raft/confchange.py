@@ -91,8 +91,7 @@ def _refuse_if(
         raise ConfChangeRefused(reason, hint=hint)
 
 
-# --- change guards --------------------------------------------------------------------------------
-# Refuse membership changes that Raft allows but that may make the cluster unavailable.
+# --- refusing changes that Raft allows, but that may make the cluster unavailable -----------------
 
 
 def refuse_newcomer(reign: LeaderState, change: ConfChange) -> None:

@@ -38,7 +38,7 @@ class RaftCore:
 
     `recovering`: entries may have been lost here. `blank`: no entry was ever stored here, or all
     were wiped. Such a node may have forgotten votes and acknowledgements, so it counts for no
-    majority until a leader has vouched for it (`lost_data` has the one exception).
+    majority until a leader has vouched for it (`election.are_all` has the one exception).
 
     Raises `Corrupt` if the parts do not fit together, and `Invalid` if `conf` has no voter.
     """

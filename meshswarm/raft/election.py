@@ -281,9 +281,7 @@ def on_timeout_now(state: RaftState, request: TimeoutNow) -> None:
         campaign(state, transfer=True)
 
 
-# --- lost data ------------------------------------------------------------------------------------
-# Decide whether a voter counts although it may have forgotten what it promised.
-#
+# --- voters that may have forgotten their promises ------------------------------------------------
 # Such a voter has an empty log, or knows that it lost data. A node with an empty log cannot know
 # whether it is new or was wiped. It may have voted in any term, and acknowledged entries on which
 # another leader relies. So it counts for no majority until a leader vouches for it (`leader_role`).

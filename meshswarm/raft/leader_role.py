@@ -49,7 +49,7 @@ def tick(state: RaftState, reign: LeaderState) -> None:
 def _check_quorum(state: RaftState, reign: LeaderState) -> None:
     """Step down unless a majority was heard within the last election timeout (thesis section 6.2).
 
-    All voters together are enough too, even if some of them are recovering (`lost_data`).
+    All voters together are enough too, even if some of them are recovering (`are_all`).
     """
     _vouch(state, reign)
     active = {peer: True for peer, progress in reign.peers.items() if progress.is_active}
@@ -288,7 +288,7 @@ def _may_vouch(state: RaftState, reign: LeaderState, forgetful: Progress) -> boo
     """Return whether enough voters hold the entry that was appended after this peer's loss.
 
     Either the entry is committed, for which recovering voters do not count, or all other voters
-    hold it, recovering or not (`lost_data`).
+    hold it, recovering or not (`are_all`).
     """
     log, index = state.log, forgetful.vouched_at
     if index <= log.committed:

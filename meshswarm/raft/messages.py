@@ -44,7 +44,7 @@ class VoteReply:
     pre_vote: bool = False
     forgetful: bool = False
     """Whether the voter may have forgotten earlier promises. Then its vote counts only if all
-    voters agree (`lost_data`)."""
+    voters agree (`election.are_all`)."""
     commit: Index = Index(0)
     commit_term: Term = Term(0)
 

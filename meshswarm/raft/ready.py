@@ -83,10 +83,8 @@ class Ready:
     """The peers that need a snapshot, because their next entry was compacted away."""
 
 
-# --- outbox ---------------------------------------------------------------------------------------
-# Hold each outgoing message until what it promises is durable.
-#
-# Only this module decides which messages wait. The embedder gets a waiting message from `persisted`
+# --- messages that wait until what they promise is durable ----------------------------------------
+# Only `Outbox` decides which messages wait. The embedder gets a waiting message from `persisted`
 # and nowhere else, so it cannot send the message too early.
 
 

@@ -24,7 +24,7 @@ class Campaign:
     pre_vote: bool
     votes: dict[NodeId, bool] = field(factory=dict)
     forgetful: set[NodeId] = field(factory=set)
-    """The voters in `votes` that may have forgotten earlier promises (`lost_data`)."""
+    """The voters in `votes` that may have forgotten earlier promises (see `election`)."""
 
 
 @define

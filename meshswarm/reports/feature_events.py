@@ -16,9 +16,6 @@ from meshswarm.reports.problems.standby import under_way
 from meshswarm.store.lookups.volume_transfers import name_of, title_of
 from meshswarm.store.view import View
 
-# --- feature events -------------------------------------------------------------------------------
-# Turn the rows of backups, pools, volume transfers and git sources into the fields of events.
-
 
 def backup_events(before: View | None, view: View) -> Iterator[dict[str, Any]]:
     """Yield the fields of an event for each backup, restore or drill that ended since `before`."""
@@ -119,8 +116,8 @@ def _git_message(event: GitEvent) -> str:
     return f"{said} by {event.by}".strip() if event.by else said
 
 
-# --- standby events -------------------------------------------------------------------------------
-# Put the changes of volume groups into words, for `events` and forecasts.
+# --- volume groups, for `events` and forecasts ----------------------------------------------------
+
 
 _NOUNS = {
     TakeoverKind.LOST: ("takeover", "taken over"),

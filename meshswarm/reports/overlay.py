@@ -1,4 +1,7 @@
-"""Say which nodes are in the overlay, which networks span hosts, and which ports lead nowhere."""
+"""Say which nodes are in the overlay, which networks span hosts, and which ports lead nowhere.
+
+The view needs the tables of nodes and networks; for `why_local` also that of services.
+"""
 
 from collections.abc import Iterable
 from enum import Enum
@@ -10,11 +13,6 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.store.lookups.ports import Users, open_ports, pool_of
 from meshswarm.store.view import View
-
-# --- overlay --------------------------------------------------------------------------------------
-# Say which nodes are in the overlay and which networks span hosts, or why not. Pure.
-#
-# The view needs the tables of nodes and networks; for `why_local` also that of services.
 
 MOST_NAMED = 10
 
@@ -153,8 +151,8 @@ def stop_command(users: Users) -> str:
     return " && ".join(f"meshswarm service {verb} {names}" for verb, names in steps if names)
 
 
-# --- ports ----------------------------------------------------------------------------------------
-# Find the published ports that do not lead to their service on every node.
+# --- published ports that do not lead to their service on every node ------------------------------
+
 
 MOST_PORTS = 5
 """The number of ports that a sentence names."""

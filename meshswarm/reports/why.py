@@ -1,4 +1,4 @@
-"""Explain why a service is not as its spec says, slot by slot and node by node.
+"""Explain why a service is not as its spec says, slot by slot, and why a job does not run.
 
 All is computed from the view, by the same filters and rules that make the decisions.
 """
@@ -182,17 +182,17 @@ def problem_lines(problems: Sequence[Problem]) -> Iterator[str]:
     """Yield a line for each problem. Several remedies get a number each, and lines of their own."""
     listed_before = set()
     stuck = {problem.node for problem in problems if problem.code is Code.SERVICE_STUCK}
-    for other in problems:
-        if len(other.remedies) < 2 and not any(x.kind == "empty" for x in other.remedies):
-            yield str(other)
+    for problem in problems:
+        if len(problem.remedies) < 2 and not any(x.kind == "empty" for x in problem.remedies):
+            yield str(problem)
             continue
-        yield other.text
-        if other.code is Code.TAKEOVER_WAITS and other.node in stuck:
+        yield problem.text
+        if problem.code is Code.TAKEOVER_WAITS and problem.node in stuck:
             continue  # the service's list is for the same outage, and also knows the backups
-        if (commands := tuple(x.command for x in other.remedies)) in listed_before:
+        if (commands := tuple(x.command for x in problem.remedies)) in listed_before:
             continue
         listed_before.add(commands)
-        for number, remedy in enumerate(other.remedies, 1):
+        for number, remedy in enumerate(problem.remedies, 1):
             yield f"  {number}. {remedy.text}"
             yield from [f"     {remedy.command}"] if remedy.command else []
 
@@ -406,8 +406,8 @@ def _exit(view: View, task: Task) -> Exit:
     )
 
 
-# --- why job --------------------------------------------------------------------------------------
-# Explain why a job does not run, or what went wrong: its schedule and its last run.
+# --- a job's schedule and its last run ------------------------------------------------------------
+
 
 MAX_NAMED = 3
 """How many runs a sentence names; it counts or omits the others."""

@@ -1,4 +1,4 @@
-"""Tell an agent its assignments: the tasks of its node, each with the spec that it runs."""
+"""Tell an agent its assignments: its node's tasks with their specs, and its volume groups."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
@@ -35,8 +35,7 @@ from meshswarm.store.lookups.volumes import (
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, is_earlier
 from meshswarm.store.view import Key, Table, View, task_order
 
-# --- group assignments ----------------------------------------------------------------------------
-# Tell an agent the volume groups with which its node has work.
+# --- volume groups --------------------------------------------------------------------------------
 
 
 @frozen(kw_only=True)
@@ -69,7 +68,8 @@ def group_assignments_of(view: View, node_id: NodeId) -> tuple[GroupAssignment, 
     return tuple(found)
 
 
-# --- assignments ----------------------------------------------------------------------------------
+# --- tasks ----------------------------------------------------------------------------------------
+
 
 PART = 50
 """How many tasks one part of a change has. A part takes a millisecond to make and encode."""
@@ -351,10 +351,6 @@ def _sent_of(view: View, task: Task, before: _Sent | None) -> _Sent:
     is_starting = task.status.state < TaskState.RUNNING or task.status.health is Health.STARTING
     ports = route_ports_of(view, task) if is_starting or before is None else before[5]
     return task.desired, task.revision, spec.stop_after_s, kept, _group_id(view, task), ports
-
-
-# --- routes ---------------------------------------------------------------------------------------
-# Find the ports at which the entry reaches a task.
 
 
 def route_ports_of(view: View, task: Task) -> tuple[int, ...]:

@@ -230,20 +230,20 @@ def check_stacks(touched: Iterable[Touched], client: str, access: Access, view: 
 
 
 def _check_touched(touched: Iterable[Touched], client: str, access: Access, owners: Owners) -> None:
-    for other in touched:
+    for item in touched:
         if not access.stacks:
-            if other.name == ENTRY and other.kind in _OF_ENTRY:
-                need = Need(AccessRole.ADMIN, f"changing or entering the HTTP entry's {other.kind}")
+            if item.name == ENTRY and item.kind in _OF_ENTRY:
+                need = Need(AccessRole.ADMIN, f"changing or entering the HTTP entry's {item.kind}")
                 check_role(client, access, need)
             continue
-        stack = _owner(other, owners)
+        stack = _owner(item, owners)
         if stack not in access.stacks:
             owner = f"belongs to stack {stack}" if stack else "belongs to no stack"
             limit = f"{client} may only change {', '.join(access.stacks)}"
             raise Denied(
-                f"{limit}, not {f'stack {other.name}' if other.name else 'the data of others'}"
-                if other.kind == "stack"
-                else f"{other.kind} {other.name} {owner}, and {limit}",
+                f"{limit}, not {f'stack {item.name}' if item.name else 'the data of others'}"
+                if item.kind == "stack"
+                else f"{item.kind} {item.name} {owner}, and {limit}",
                 hint=f"an admin of the cluster can give {client} further stacks",
             )
 

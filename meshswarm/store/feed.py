@@ -213,7 +213,7 @@ def row_of(view: View, table: Table, key: str) -> object | None:
     if table is Table.REVISIONS:
         owner, _, number = key.partition("/")
         numbered = view.revisions.get(ServiceId(owner), Map())
-        return next((numbered[other] for other in numbered if str(other) == number), None)
+        return next((numbered[kept] for kept in numbered if str(kept) == number), None)
     rows: Mapping[str, object] = getattr(view, table.value)  # the fields of `View` have these names
     return rows.get(key)
 

@@ -121,8 +121,8 @@ def with_dependent(
     return index
 
 
-# --- pins -----------------------------------------------------------------------------------------
-# Keep the index of the contents of configs and secrets that revisions use.
+# --- the contents of configs and secrets that revisions use ---------------------------------------
+
 
 Pinning = Revision | StackRevision
 Pins = Map[str, Map[Version, IdSet[str]]]

@@ -42,7 +42,7 @@ class HeardReport:
     doubts_ms: Mapping[NodeId, int] = Factory(dict)
     """For each node to which a connection broke, the time since then."""
     sequence: int = 0
-    """The number by which the leader acknowledges this report (`heartbeat_vouching`)."""
+    """The number by which the leader acknowledges this report (`HeartbeatVouching`)."""
     wall_ms: int | None = None
     """The time of the manager's own clock; None before release 0.6."""
 
@@ -144,12 +144,11 @@ class LastHeard:
         )
 
 
-# --- awake clock ----------------------------------------------------------------------------------
-# Provide a clock that stops while this process cannot run.
-#
+# --- a clock that stops while this process cannot run ---------------------------------------------
 # A manager whose event loop was stuck, or that was stopped for a while, finds all heartbeats of
 # that time unread in its sockets. By a normal clock, every node would have been silent, and the
 # manager would give them all up. (This is the idea of "local health" in Lifeguard, HashiCorp 2017.)
+
 
 TICK_S = 0.1
 
@@ -183,9 +182,7 @@ class AwakeClock:
             await asyncio.sleep(TICK_S)
 
 
-# --- heartbeat vouching ---------------------------------------------------------------------------
-# Track which heartbeats of agents the leader knows of. A manager may confirm only these.
-#
+# --- the heartbeats that a manager may confirm ----------------------------------------------------
 # An agent stops tasks with `stop_after` when no manager has confirmed its heartbeats for some time.
 # The leader replaces these tasks after a longer time without news of the node. Both times must
 # start at the same heartbeat. So a manager does not confirm the last heartbeat that it heard, but
@@ -193,7 +190,8 @@ class AwakeClock:
 # has acknowledged. Otherwise a task might run twice if messages between two managers arrive in one
 # direction only.
 #
-# Times are milliseconds of a monotonic clock given by the caller. Pure, without side effects.
+# `HeartbeatVouching` is pure. Its times are milliseconds of the caller's monotonic clock.
+
 
 MAX_REPORTS = 64
 """How many reports may wait for the leader's acknowledgement. Older ones count as lost."""

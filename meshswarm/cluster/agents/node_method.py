@@ -1,4 +1,4 @@
-"""Define `NodeMethod`, and check a call against it."""
+"""Define `NodeMethod`, check a call against it, and say who may let a node talk to a registry."""
 
 from collections.abc import Callable
 
@@ -54,8 +54,7 @@ class NodeMethod:
             raise Denied(f"`{call.method}` is not for the {peer.role.value} {peer.name}")
 
 
-# --- registry access ------------------------------------------------------------------------------
-# Say who may let a node's engine talk to a registry.
+# --- methods that let a node's engine talk to a registry ------------------------------------------
 
 
 def _check_unlimited(view: View, call: NodeCall) -> None:

@@ -375,10 +375,10 @@ def _loop_ms() -> int:
     return int(1_000 * asyncio.get_running_loop().time())
 
 
-# --- twins ----------------------------------------------------------------------------------------
-# Refuse a copy of a node while the original is connected to another manager.
-#
-# If both dial the same manager, the mesh refuses the copy: see `mesh.listener`.
+# --- copies of a node -----------------------------------------------------------------------------
+# A copy is refused while the original is connected to another manager. If both dial the same
+# manager, the mesh refuses the copy: see `mesh.listener`.
+
 
 LIVES = "session.lives"
 

@@ -1,4 +1,4 @@
-"""Give clients their credentials for HTTP, and carry their connections over the mesh."""
+"""Give clients their credentials and certificates for HTTP, and tunnel their connections."""
 
 import asyncio
 import ipaddress
@@ -28,11 +28,10 @@ from meshswarm.store.commands import encode_command
 from meshswarm.store.topics.credentials import EndCredentials, PutCredential
 from meshswarm.store.view import Table
 
-# --- http access ----------------------------------------------------------------------------------
-# Answer the calls with which clients get and end their credentials for HTTP.
-#
+# --- calls with which clients get and end their credentials ---------------------------------------
 # These are calls instead of proposals, because every client may use them for itself, even one that
 # may change nothing else. Only admins may use them for other clients.
+
 
 PUT, END, SIGN = "credential.put", "credential.end", "credential.sign"
 
@@ -109,11 +108,10 @@ def _name_of(request: Request) -> log_entry.Request | None:
             raise Invalid("the name of a call must have a text and a log index")
 
 
-# --- http authority -------------------------------------------------------------------------------
-# Make the certificates for HTTPS: of the cluster's authority, of managers, and of clients.
-#
+# --- certificates for HTTPS: of the authority, of managers and of clients -------------------------
 # The authority's key is derived from the cluster's key for secrets. So every manager has the same
 # authority, a backup restores it, and nothing more has to be stored or protected.
+
 
 SERVER_DAYS = 90
 
@@ -226,11 +224,10 @@ def _host(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-# --- http tunnels ---------------------------------------------------------------------------------
-# Carry a client's HTTP connections over the mesh, to a manager that needs no open port for them.
-#
+# --- tunnels over the mesh, to a manager that needs no open port for HTTP -------------------------
 # A stream carries the manager's bytes, and calls carry the client's. A tunnel gives no rights: each
 # request in it has to log in, as the client that opened the tunnel.
+
 
 OPEN, INPUT = "http.tunnel", "http.input"
 

@@ -157,8 +157,8 @@ class Divergence:
 _KINDS = {kind.value: kind for kind in Kind}
 
 
-# --- divergence note ------------------------------------------------------------------------------
-# Keep a note beside a journal whose state has diverged. No node may start on that journal.
+# --- the note beside a diverged journal -----------------------------------------------------------
+
 
 NOTE = "diverged"
 """The file in the journal's directory that describes the difference."""

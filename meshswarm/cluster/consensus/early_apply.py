@@ -1,4 +1,4 @@
-"""Apply an entry early, while the leader waits for the others to write it.
+"""Apply entries early, while the leader waits for the others to write them, or in a thread.
 
 Applying has no side effects, so its result can be computed in advance.
 """
@@ -57,11 +57,10 @@ def _applied(view: View, entry: Entry) -> Applied:
     return apply(view, index=entry.index, term=entry.term, data=entry.data)
 
 
-# --- apply thread ---------------------------------------------------------------------------------
-# Apply committed entries in a thread, if they may write many tasks.
-#
+# --- committed entries that may write many tasks --------------------------------------------------
 # A single entry may write every task of a service, and the event loop must go on sending heartbeats
-# meanwhile. Applying has no side effects, so only its results have to be handled on the loop.
+# meanwhile. So a thread applies it, and only the results are handled on the loop.
+
 
 BYTES_AT_ONCE = 32 << 10
 """Entries are handed to the thread together until they have this size."""

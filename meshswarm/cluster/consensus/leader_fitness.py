@@ -139,11 +139,11 @@ class LeaderFitness:
             self._warn(f"the disk is nearly full: handing leadership over to {best.id}")
 
 
-# --- election notes -------------------------------------------------------------------------------
-# Log why a manager has lost its leader, so that the cause of an election can be told later.
-#
-# Each manager knows only its own side. The former leader's line shows whether its event loop or its
-# disk stalled, and a follower's line shows for how long the leader was silent there.
+# --- logging why a manager has lost its leader ----------------------------------------------------
+# These lines tell the cause of an election later. Each manager knows only its own side. The former
+# leader's line shows whether its event loop or its disk stalled, and a follower's line shows for
+# how long the leader was silent there.
+
 
 TIMEOUTS_COVERED = 4
 """How many election timeouts the line looks back. Followers wait for up to two."""

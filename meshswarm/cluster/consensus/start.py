@@ -1,4 +1,4 @@
-"""Make a manager's Raft core from its recovered journal, and begin the first election."""
+"""Read a manager's recovered journal, make its Raft core, and begin the first election."""
 
 import asyncio
 import logging
@@ -79,8 +79,7 @@ async def seek_leader(driver: Driver, membership: Membership, endpoint: Endpoint
         await asyncio.sleep(LOOK_S)
 
 
-# --- recovered data -------------------------------------------------------------------------------
-# Read what a starting manager needs from its recovered journal.
+# --- reading the recovered journal ----------------------------------------------------------------
 
 
 def log_damage(recovered: Recovered) -> None:

@@ -21,12 +21,11 @@ from meshswarm.raft.types import Entry, HardState, SnapshotMeta
 
 log = logging.getLogger("meshswarm.journal")
 
-# --- files ----------------------------------------------------------------------------------------
-# Commit writes to the files of an open journal, and remember the head of the last commit.
-#
-# Only one thread at a time may use this: the one that holds the journal's lock. A commit is one
-# record of the log. When the record is durable, `mark` writes the mark. A failed commit raises
-# `OSError` and leaves the head as it was.
+# --- commits --------------------------------------------------------------------------------------
+# Only one thread at a time may use `JournalFiles`: the one that holds the journal's lock. A commit
+# is one record of the log. When the record is durable, `mark` writes the mark. A failed commit
+# raises `OSError` and leaves the head of the last commit as it was.
+
 
 ENTRY_BYTES = 64
 """The approximate size of an entry without its data."""
@@ -141,12 +140,11 @@ class JournalFiles:
         self._mark.close()
 
 
-# --- disk -----------------------------------------------------------------------------------------
-# Watch the disk under a journal: its speed, stalls and free space.
-#
+# --- the disk's speed, stalls and free space ------------------------------------------------------
 # A full disk is the only error after which the journal tries again. Data that did not fit was not
 # written, so a second attempt is as good as the first. After a failed sync, no later success proves
 # anything. So a failed sync never counts as a full disk, even if the error says so.
+
 
 RETRY_S = 0.1
 """The pause between two attempts while the disk is full."""

@@ -3,7 +3,7 @@
 *Invariants:* Writes become durable in the order of arrival, and are acknowledged in that order
 after their sync. Term, vote, commit index and log change together. After an error nothing more is
 written, and the manager must stop, because a later sync may succeed although data was lost. The
-only exception is a full disk (`disk`).
+only exception is a full disk (`files.is_full`).
 
 There are two threads. One writes to the log, the other writes snapshots. All public methods are
 called on the event loop.

@@ -132,7 +132,8 @@ def examine(directory: Path, ring: KeyRing = NO_KEYS) -> Contents | None:
         return None
     # Segments before a gap were removed, but a crash may have restored some of the names.
     start = max(
-        [at for at, (earlier, two) in enumerate(pairwise(numbers), 1) if two > earlier + 1] or [0]
+        [at for at, (earlier, later) in enumerate(pairwise(numbers), 1) if later > earlier + 1]
+        or [0]
     )
     scan = _Scan(ring)
     for number in numbers[start:]:

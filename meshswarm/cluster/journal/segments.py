@@ -12,7 +12,7 @@ crash.
 A segment is encrypted with one data key, or not at all. After `use_key`, the next commit begins a
 segment with another key.
 
-Only one thread at a time may use this, except for `tidy`. After an error of the disk, only bytes
+Only one thread at a time may use a `Log`, except for `tidy`. After a disk error, only bytes
 after the last record have changed. After a `SyncFailed`, the log must not be used any more.
 """
 
@@ -349,11 +349,10 @@ def _write_zeros(descriptor: int, offset: int, size: int) -> None:
     _write_all(descriptor, (bytes(size),), offset)
 
 
-# --- segment copy ---------------------------------------------------------------------------------
-# Copy a segment of the log, encrypted with another data key.
-#
+# --- copying a segment with another data key ------------------------------------------------------
 # The copy has the same commits. So any mixture of old and new segments that a crash leaves is a
 # complete log.
+
 
 SHARE = 0.5
 """The share of one core's time that copying may take."""

@@ -243,11 +243,10 @@ class DataProtection:
             self._saved = admins
 
 
-# --- unlocking clients ----------------------------------------------------------------------------
-# Remember the admins of the cluster beside a locked manager's data.
-#
-# Clients are part of the replicated state, which a locked manager cannot read. Without this file,
-# nobody could connect to it and unlock it. It has names and public keys only.
+# --- the list of admins beside a locked manager's data --------------------------------------------
+# Clients are part of the replicated state, which a locked manager cannot read. Without this list,
+# nobody could connect to the manager and unlock it. The list has names and public keys only.
+
 
 FILE = "admins"
 
@@ -284,11 +283,10 @@ def load(directory: Path) -> tuple[Peer, ...]:
     )
 
 
-# --- locked manager -------------------------------------------------------------------------------
-# Stand in for a locked manager until somebody brings the unlock key.
-#
-# The manager's data cannot be read without that key, so this part only tells its status and takes
-# the key. The agent of the node works meanwhile, with other managers.
+# --- standing in for a locked manager -------------------------------------------------------------
+# The manager's data cannot be read until somebody brings the unlock key, so this part only tells
+# its status and takes the key. The agent of the node works meanwhile, with other managers.
+
 
 UNLOCK = "unlock"
 """The call that brings the unlock key."""

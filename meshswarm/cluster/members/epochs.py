@@ -6,7 +6,7 @@ also tell each other the number, and the smaller one gives way:
 
 - A manager without data takes part in the larger epoch from then on.
 - A manager with data of a smaller epoch stops its node, since its history is not that of the
-  cluster any more. The next start moves the outdated data away (`outdated_data`). The node then
+  cluster any more. The next start moves the outdated data away (`retain_outdated`). The node then
   has no data, and gets everything from the others.
 
 Clusters that were never recovered have epoch 0, and send exactly what earlier releases send.
@@ -125,10 +125,9 @@ class Epochs:
         self._listen(number)
 
 
-# --- outdated data --------------------------------------------------------------------------------
-# Retain a manager's data elsewhere if the cluster was recovered without this manager.
-#
+# --- data of a smaller epoch ----------------------------------------------------------------------
 # The data may have changes that the recovered manager never got, so nothing is deleted.
+
 
 NOTE = "outdated"
 """The file in the journal's directory that says that its data is outdated."""

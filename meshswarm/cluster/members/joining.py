@@ -137,11 +137,10 @@ class Joining:
         return Reply(None, (codec.encode(answer),))
 
 
-# --- first tokens ---------------------------------------------------------------------------------
-# Keep the first join tokens of a cluster until its first manager leads, and can create them.
-#
-# `meshswarm cluster init` prints the tokens before the node runs. The file holds their digests, not
-# their secrets.
+# --- the first join tokens of a cluster -----------------------------------------------------------
+# `meshswarm cluster init` prints these tokens before the node runs. A file keeps them until the
+# first manager leads and can create them. It holds their digests, not their secrets.
+
 
 FILE = "first-tokens"
 

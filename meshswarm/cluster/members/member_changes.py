@@ -277,11 +277,10 @@ class MemberChanges:
         return True
 
 
-# --- reachability ---------------------------------------------------------------------------------
-# Tell whether this manager reaches a node at its address, and relay other managers' statuses.
-#
+# --- whether this manager reaches a node at its address -------------------------------------------
 # Workers need not be reachable, since they only open connections. But a manager that the others do
 # not reach would never vote.
+
 
 REACHES = "reaches"
 """The call with which clients ask. The answer is None, or the reason why there is no connection."""
@@ -294,7 +293,7 @@ RELAY, RELAY_S = "status.relay", 1.0
 
 
 class Reachability:
-    """Answers these questions on a manager."""
+    """Tells whether this manager reaches a node, and relays the statuses of other managers."""
 
     def __init__(self, membership: Membership, endpoint: Endpoint) -> None:
         self._membership = membership

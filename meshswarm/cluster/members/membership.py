@@ -275,8 +275,8 @@ def _peer_of(member: Member, role: PeerRole) -> Peer:
     )
 
 
-# --- rosters --------------------------------------------------------------------------------------
-# Tell the nodes which managers there are, and which role they have themselves.
+# --- rosters, which tell each node the managers and its own role ----------------------------------
+
 
 ROSTER = "session.roster"
 """The stream of a node's rosters: the present one, and then each new one."""

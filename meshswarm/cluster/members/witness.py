@@ -23,12 +23,11 @@ from meshswarm.store.view import Table, View
 
 log = logging.getLogger("meshswarm.cluster")
 
-# --- witness --------------------------------------------------------------------------------------
-# Keep leadership away from a witness, and let the witness observe the servers' links.
-#
+# --- witnesses ------------------------------------------------------------------------------------
 # A witness votes and keeps the whole log, but runs no tasks. It must be able to win an election:
 # when a server is lost, the witness may be the only one left with the newest entries. It then
 # brings the other server up to date, and transfers leadership to it (thesis section 3.10).
+
 
 LOOK_S = 0.05
 """How often a witness that leads looks for a server that could take over."""
@@ -144,8 +143,9 @@ class LinkWatch:
         return now() - began
 
 
-# --- leader choice --------------------------------------------------------------------------------
-# Move leadership away from a manager with a bad link, which every decision would have to cross.
+# --- a leader with a bad link ---------------------------------------------------------------------
+# Leadership moves away from such a manager, because every decision would have to cross its link.
+
 
 CHOICE_S = 1.0
 """The time between two checks of the leader."""

@@ -106,8 +106,8 @@ def _failure(code: int, errors: bytes, arguments: Sequence[str]) -> str:
     return f"the command {end}: {last}" if last else f"the command {end}"
 
 
-# --- runner ---------------------------------------------------------------------------------------
-# Run another program in a process group of its own, which ends with a caller that gives up.
+# --- a process group of its own, which ends when the caller gives up ------------------------------
+
 
 PIECE_BYTES = 256 << 10
 LOOK_S = 0.02

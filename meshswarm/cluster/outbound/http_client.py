@@ -174,9 +174,6 @@ def failure_of(error: OSError | ProtocolError, server: str) -> str:
     return f"{server} did not answer with HTTP"
 
 
-# --- webhook --------------------------------------------------------------------------------------
-# Post a message to a webhook.
-
 MAX_HEAD_BYTES = 64 << 10
 """How much of an answer is read at most to find its status."""
 

@@ -314,4 +314,4 @@ def _connected(colocations: Sequence[Colocation]) -> list[tuple[set[str], list[C
     for colocation in colocations:
         names = sets[colocation.services[0]]
         found.setdefault(id(names), (names, []))[1].append(colocation)
-    return sorted(found.values(), key=lambda info: min(info[0]))
+    return sorted(found.values(), key=lambda pair: min(pair[0]))

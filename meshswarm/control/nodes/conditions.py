@@ -1,6 +1,6 @@
 """Judge the conditions of each node that is up, from the symptoms that all nodes report.
 
-A node that cannot serve a task gives it away: `misplaced_tasks` marks its tasks, and
+A node that cannot serve a task gives it away: `lost_tasks` marks its tasks, and
 `standby.standbys` moves its volume groups. Nothing moves back when the node is well again.
 
 A node knows its own engine, disk and pool. But a bad link looks the same from both ends, so only

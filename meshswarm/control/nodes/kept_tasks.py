@@ -61,7 +61,7 @@ def why_node_stays(view: View, node_id: NodeId) -> list[str]:
     ]
 
 
-# `misplaced_tasks` marks the tasks that can leave such a node, and `drain` moves them.
+# `lost_tasks` marks the tasks that can leave such a node, and `drain` moves them.
 def awaited_tasks(view: View, node_id: NodeId) -> list[str]:
     """Return the names of the node's tasks that are stopping, or that another host can take over.
 

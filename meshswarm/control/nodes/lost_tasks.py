@@ -26,16 +26,16 @@ from meshswarm.store.commands import AssignTask, CreateTask, LoseTask, MoveTasks
 from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.view import Key, Table, View
 
-# --- lost tasks -----------------------------------------------------------------------------------
-# Give up the tasks of dead nodes: at once, or after the time for which their service waits.
+# --- tasks of dead nodes --------------------------------------------------------------------------
+# They are given up at once, or after the time for which their service waits.
 #
 # *Invariant:* if an agent stops a task when it loses all managers (`stop_after`), the task is given
 # up only once that agent must have stopped it. So at most one task of its slot runs, as long as the
 # agent works.
 #
-# *Invariant:* a task is given up only together with a successor that has a node, or for which
-#   others
-# be preempted. Otherwise the task stays as it is, and continues if its node returns.
+# *Invariant:* a task is given up only together with a successor that has a node, or for which other
+# tasks are preempted. Otherwise the task stays as it is, and continues if its node returns.
+
 
 CLOCKS_APART = 100
 """Two hosts' clocks drift apart by less than one part in this number."""
@@ -262,10 +262,10 @@ def _has_any(view: View, node_id: NodeId, services: Set[ServiceId]) -> bool:
 
 
 # --- misplaced tasks ------------------------------------------------------------------------------
-# Move tasks off nodes that no longer suit them: after a change of labels, when the host shuts
-# down or is unhealthy, or after a service that must run beside them has moved.
-#
-# They leave like the tasks of a drained node (`drain`). A job's task may finish where it is.
+# A node no longer suits a task after a change of labels, when the host shuts down or is unhealthy,
+# or after a service that must run beside the task has moved. Such tasks leave like those of a
+# drained node (`drain`). A job's task may finish where it is.
+
 
 _OF_GROUPS = (Table.SERVICES, Table.JOBS, Table.NODES, Table.HELD_VOLUMES)
 """The tables that decide where a co-located group can run."""

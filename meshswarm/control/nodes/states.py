@@ -1,8 +1,8 @@
 """Judge nodes: ready when heard, suspect when silent, down when silent for long.
 
 A node that went down repeatedly is unstable for a while before it is ready. In a mass outage, nodes
-stay suspect that would otherwise be down (`mass_outage`). A node that announced a restart stays
-suspect for as long as it announced. `lost_tasks` decides about the tasks of dead nodes.
+stay suspect that would otherwise be down. A node that announced a restart stays suspect for as
+long as it announced. `lost_tasks` decides about the tasks of dead nodes.
 """
 
 from collections.abc import Iterator, Sequence
@@ -234,12 +234,12 @@ def _is_needed(view: View, node_id: NodeId) -> bool:
     )
 
 
-# --- mass outage ----------------------------------------------------------------------------------
-# Guard against mass outages: if most nodes fall silent at once, the network has probably failed.
-#
-# The guard then keeps silent nodes from being declared down, except for one at a time, after a long
-# silence. So a short network failure moves no tasks, and nodes that are gone for good are given up
-# in the end. The guard is active while some node's row says so (`Node.held_since_ms`).
+# --- the mass-outage guard ------------------------------------------------------------------------
+# If most nodes fall silent at once, the network has probably failed. The guard then keeps silent
+# nodes from being declared down, except for one at a time, after a long silence. So a short network
+# failure moves no tasks, and nodes that are gone for good are given up in the end. The guard is
+# active while some node's row says so (`Node.held_since_ms`).
+
 
 MAX_NAMED = 3
 """How many silent nodes a sentence names; it counts the others."""
@@ -305,14 +305,14 @@ def storm_of(silences: Sequence[Silence], policy: LivenessPolicy, now_ms: int) -
         for silence in silences
         if silence.node.state is NodeState.DOWN and not silence.is_over
     ]
-    let_go = [node for node in gone if is_held(node.node)]
+    let_go = [silence for silence in gone if is_held(silence.node)]
     silent, total = len(quiet) + len(let_go), len(silences) - len(gone) + len(let_go)
     if silent < policy.storm_nodes or 100 * silent <= policy.storm_percent * total:
         return None
-    latest_ms = max((node.node.since_ms for node in let_go), default=0)
+    latest_ms = max((silence.node.since_ms for silence in let_go), default=0)
     # Only a node that would be down without the guard can be released.
-    held = [node for node in quiet if node.ms >= node.borne_ms]
-    first = min(held, key=lambda key: (-key.ms, key.node.name), default=None)
+    held = [silence for silence in quiet if silence.ms >= silence.borne_ms]
+    first = min(held, key=lambda silence: (-silence.ms, silence.node.name), default=None)
     if first is None:
         return Storm(silent=silent, total=total, released=None, next_at_ms=None)
     next_at_ms = max(latest_ms + policy.storm_pause_ms, now_ms + policy.storm_after_ms - first.ms)

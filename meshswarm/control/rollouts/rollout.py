@@ -355,8 +355,8 @@ def _write(state: PassState, rollout: Rollout) -> None:
     )
 
 
-# --- messages -------------------------------------------------------------------------------------
-# Say why a rollout has failed.
+# --- why a rollout has failed, in words -----------------------------------------------------------
+
 
 MAX_QUOTED = 200
 """A rollout's message quotes at most this many characters of a failed task's message."""

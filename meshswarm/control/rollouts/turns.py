@@ -435,8 +435,8 @@ def _least_missed(slot: Slot) -> tuple[bool, bool, int, str]:
     return (task is not None, task is not None and task.is_healthy, slot.number, slot.node_id or "")
 
 
-# --- held back ------------------------------------------------------------------------------------
-# Keep a slot without a healthy task at its old version, if the new one would only wait.
+# --- slots that are held back ---------------------------------------------------------------------
+# A slot without a healthy task keeps its old version if the new one would only wait.
 
 
 def why_held_back(state: PassState, service: Service, slot: Slot) -> str:

@@ -1,4 +1,7 @@
-"""Place sidecars: each starts on the node of its main container, or waits (see `sidecars`)."""
+"""Place sidecars, and find the tasks that have lost a service that must run beside them.
+
+Each sidecar starts on the node of its main container, or waits (see `sidecars`).
+"""
 
 from collections.abc import Collection
 
@@ -125,9 +128,7 @@ def end_cut_off(state: PassState, service_id: ServiceId) -> None:
             state.do(SetDesired(task_id=task_id, desired=DesiredState.SHUTDOWN))
 
 
-# --- company --------------------------------------------------------------------------------------
-# Find tasks that need another service on their node, and run without it.
-#
+# --- tasks that run without a service that they need ----------------------------------------------
 # A task is placed beside that service (`affinity`), but the other task may leave the node later.
 
 

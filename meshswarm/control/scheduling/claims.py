@@ -1,8 +1,8 @@
 """Derive the claims on each node: capacity that counts as taken although no task has it yet.
 
-`claimants` says who asks for a node. A claim holds only if it fits beside the node's tasks and the
-claims before it, so claims never block each other. Slots that return to their node come first, then
-moves and takeovers, and last the databases that look for a new node.
+A claim holds only if it fits beside the node's tasks and the claims before it, so claims never
+block each other. Slots that return to their node come first, then moves and takeovers, and last the
+databases that look for a new node.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -154,11 +154,10 @@ def _claim(request: CapacityRequest, unit: Unit, node: Node, load: Occupied) -> 
     return Claim(claimant, request.purpose, share, unit.slots, request.until_ms)
 
 
-# --- claimants ------------------------------------------------------------------------------------
-# Find the tasks that ask for a claim on a node, in the order in which they get it.
-#
+# --- requests for claims, in the order in which they are granted ----------------------------------
 # A slot that is meant to run asks for the node of its data or of its last task, and for the target
 # of any move. A database that has lost its node to other tasks asks for one of its standbys.
+
 
 TO_START, TO_MOVE = "to start there", "for its move"
 
@@ -179,7 +178,7 @@ def returns_to(view: View, vacancies: Vacancies, node_id: NodeId) -> list[Capaci
     """Return the requests of slots that ran on the node, and then those of new sidecars."""
     places = () if is_lost(view, node_id) else vacancies.on(node_id)
     units = [pair for place in places for pair in _missing(view, vacancies, place, node_id)]
-    units.sort(key=lambda unit: (unit[0], -unit[1].priority, not unit[1].is_essential))
+    units.sort(key=lambda pair: (pair[0], -pair[1].priority, not pair[1].is_essential))
     return [CapacityRequest(unit, [node_id], TO_START) for _, unit in units]
 
 

@@ -1,15 +1,13 @@
-"""Decide whether a node has a task's ports free, and the disk space for its image."""
+"""Decide whether a node has a task's ports free, and the disk space for its image.
+
+The tasks of one service share its ingress ports. Every other use of a port excludes all others.
+"""
 
 from meshswarm.control.scheduling.loads import Load, fixed_ports
 from meshswarm.model.disk_use import images_of
 from meshswarm.model.network import Port
 from meshswarm.model.node import Availability, Node
 from meshswarm.model.service import TaskSpec
-
-# --- port clashes ---------------------------------------------------------------------------------
-# Decide whether a task's ports are free on a node.
-#
-# The tasks of one service share its ingress ports. Every other use of a port excludes all others.
 
 ANY_ADDRESS = ("", "0.0.0.0", "::")
 
@@ -40,10 +38,6 @@ def _clash(one: Port, other: Port) -> bool:
             or other.host_ip in ANY_ADDRESS
         )
     )
-
-
-# --- low disks ------------------------------------------------------------------------------------
-# Keep tasks off nodes that are low on disk space and lack the tasks' images.
 
 
 def cannot_get_image(node: Node, spec: TaskSpec) -> bool:

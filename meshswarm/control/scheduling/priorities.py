@@ -29,9 +29,7 @@ def priority_of(view: View, service: Service) -> int:
     global _recent
     services, groups, found = _recent
     if services is not view.services or groups is not view.volume_sets:
-        found = inherited(
-            [other.spec for other in view.services.values()], view.volume_sets.values()
-        )
+        found = inherited([row.spec for row in view.services.values()], view.volume_sets.values())
         _recent = view.services, view.volume_sets, found
     return found.get(service.spec.name, service.spec.priority)
 
@@ -52,9 +50,7 @@ def inherited(specs: Collection[ServiceSpec], groups: Iterable[VolumeGroup]) -> 
         keepers = [name for name in _reach(first, uses, needed) if _inherits(named[name])]
         inheriting = (named[name] for name in _reach(keepers, beside, reached))
         found |= {
-            priority.name: user.priority
-            for priority in inheriting
-            if 0 <= priority.priority < user.priority
+            spec.name: user.priority for spec in inheriting if 0 <= spec.priority < user.priority
         }
     return found
 

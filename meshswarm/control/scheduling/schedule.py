@@ -207,22 +207,22 @@ def _groups(
     revisions = state.view.revisions[service.id]
     everyone: list[Waiting] = [*_by_claim(state, waiting), *drafts]
     if sidecars := sidecars_of(state.view, service.spec.name):
-        for other in everyone:
-            beside = sidecar_tasks(state.view, service.spec.name, other.slot)
-            stopping.setdefault(other.slot, []).extend(beside)
+        for member in everyone:
+            beside = sidecar_tasks(state.view, service.spec.name, member.slot)
+            stopping.setdefault(member.slot, []).extend(beside)
     may_have_home = bool(
         state.view.held_volumes or sidecars or group_of(state.view, service)
     ) or any(row.task.mounts for row in revisions.values())
     home, locked = None, UNLOCKED
-    for other in everyone:
-        leaving = stopping.get(other.slot) if stopping else None
+    for member in everyone:
+        leaving = stopping.get(member.slot) if stopping else None
         predecessors = frozenset(leaving) if leaving else _NOBODY
         if may_have_home:
-            spec = revisions[other.revision].task
-            home = home_of(state, service, other.slot, spec)
-            locked = locked_nodes(state.view, spec, service.spec.name, other.slot)
+            spec = revisions[member.revision].task
+            home = home_of(state, service, member.slot, spec)
+            locked = locked_nodes(state.view, spec, service.spec.name, member.slot)
             locked |= home.nodes if home is not None and home.transfer else UNLOCKED
-        members.setdefault((other.revision, predecessors, home, locked), []).append(other)
+        members.setdefault((member.revision, predecessors, home, locked), []).append(member)
     groups = [
         AlikeTasks(
             service=service,
@@ -402,8 +402,7 @@ def _id_of(one: Waiting) -> TaskId:
     return one.id if isinstance(one, Task) else one.task_id
 
 
-# --- outgoing -------------------------------------------------------------------------------------
-# Find the running tasks of a service that their successors are about to replace.
+# --- running tasks that are about to be replaced --------------------------------------------------
 
 
 def about_to_stop(

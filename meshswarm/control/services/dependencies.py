@@ -2,7 +2,7 @@
 
 Only new work waits: a slot's first task, a job's new run, a rollout's next slots. The replacement
 of a dead task never waits, so a dependency that fails later stops nothing. The state of a
-dependency is read from that service's rows. `start_order` has the order after a move.
+dependency is read from that service's rows. `slot_steps` has the order after a move.
 """
 
 from itertools import takewhile

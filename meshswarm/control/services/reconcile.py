@@ -304,9 +304,7 @@ def _had_its_chance(task: Task) -> bool:
     return task.status.started_at_ms is not None or not is_withdrawn
 
 
-# --- handover -------------------------------------------------------------------------------------
-# Hand a slot over from a running task to a successor that must not run beside it.
-#
+# --- handing a slot over to a successor that must not run beside the old task ---------------------
 # The successor is created *ahead*: it gets a node, and fetches its image, configs and secrets
 # there. Only then is the old task stopped. If the fetch fails, the old task runs on.
 
@@ -371,8 +369,8 @@ def _may_stop(state: PassState, service: Service, old: Task, ahead: Task) -> boo
     return budget_of(state.view, service, with_handovers=False) >= 1
 
 
-# --- stopping -------------------------------------------------------------------------------------
-# End the tasks of removed and stopped services, in the order of their dependencies.
+# --- removed and stopped services, in the order of their dependencies -----------------------------
+
 
 STOP_ORDER_MS = 200
 """How often to check a removed or stopped service that must wait until others have stopped."""
@@ -414,9 +412,8 @@ def halt(state: PassState, service: Service) -> None:
     carry_on(state, service, [])
 
 
-# --- reaper ---------------------------------------------------------------------------------------
-# Delete the rows of ended tasks: those that exceed the history of their slot, and those of slots
-# that are being removed.
+# --- rows of ended tasks --------------------------------------------------------------------------
+# A row is deleted if it exceeds the history of its slot, or if the slot is being removed.
 
 
 def reap(state: PassState, service_id: ServiceId) -> None:

@@ -1,4 +1,4 @@
-"""Choose which slots go first when a service has too many.
+"""Choose which slots go first when a service has too many, and count its finished slots.
 
 First go the slots whose task does not run, then those on the nodes with the most tasks of the
 service. Slots with data go last, the highest number first: a slot that was added later may have
@@ -91,10 +91,8 @@ class Surplus:
 
 
 # --- finished slots -------------------------------------------------------------------------------
-# Count the slots whose tasks have all ended and are not replaced.
-#
-# Such a slot stays as it is until the service changes. So a pass need not build it, however many of
-# them a job has.
+# A slot is finished if its tasks have all ended and are not replaced. It stays as it is until the
+# service changes. So a pass need not build such slots, however many of them a job has.
 
 
 class FinishedSlots:

@@ -209,8 +209,8 @@ def draft(
     )
 
 
-# --- start order ----------------------------------------------------------------------------------
-# Start an app after its database when both come back from a move or a restore.
+# --- starting an app after its database, when both return from a move or a restore ----------------
+
 
 START_ORDER_MS, ORDER_LOOK_MS = 60_000, 200
 """How long a moved task waits for the services that it needs, and how often it looks at them."""

@@ -1,5 +1,4 @@
-"""Group a service's tasks by slot: the live ones, those that are stopping, and those that have
-ended."""
+"""Group a service's tasks by slot, as live, stopping or ended, and count its replicas."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -132,8 +131,7 @@ def _age(task: Task) -> tuple[int, bool, int, int, str]:
     return (task.created_at_ms, task.is_live, task.revision, task.attempt, task.id)
 
 
-# --- replica counts -------------------------------------------------------------------------------
-# Count the replicas of a service: how many it should have, and how many run.
+# --- counts of replicas ---------------------------------------------------------------------------
 
 
 class Replicas(NamedTuple):

@@ -82,9 +82,7 @@ def without_capacity(view: View, row: VolumeGroup) -> Prospect | None:
     return Prospect(text, f"meshswarm node ps {name_of(view, nodes[0])}", "see")
 
 
-# --- capacity -------------------------------------------------------------------------------------
-# Find out whether a node has the capacity for the tasks of a volume group.
-#
+# --- a node's capacity for the tasks of a volume group --------------------------------------------
 # A standby reserves nothing, so its node may fill up. While the primary serves, all tasks of the
 # group must fit. Otherwise one service with a standby is enough, since some tasks are better than
 # none.

@@ -1,4 +1,4 @@
-"""Choose the nodes that keep the copies of each volume group.
+"""Choose the nodes that keep each volume group's copies, and say when it must leave its primary.
 
 *Invariant:* a complete copy is dropped only when enough better ones are complete.
 """
@@ -278,8 +278,8 @@ def _rank(
     return is_near, node.id in vital, standby is None, not is_whole, others, node.name
 
 
-# --- leaving --------------------------------------------------------------------------------------
-# Decide why a volume group must leave a primary that is up, and whether it has run elsewhere.
+# --- leaving a primary that is up -----------------------------------------------------------------
+
 
 FAILURES = 4
 """After this many failures of a task in a row, its volume group tries another node."""

@@ -1,4 +1,4 @@
-"""Find the volumes that must have a standby together, from the specs of services and jobs.
+"""Find the volumes that must have a standby together, by the specs, and form their groups.
 
 If one of the slots that must share a node asks for a standby, all their volumes form one group:
 otherwise a takeover would leave some behind. Where they are in several groups, one group leads. The
@@ -110,7 +110,7 @@ def wishes_of(specs: Sequence[ServiceSpec], groups: Mapping[str, ColocatedGroup]
             several = tuple(wanted for part in parts for wanted in _wanted(part) if len(parts) > 1)
             wanted.append(evolve(whole, company=company, parts=several))
     mounted = {name for spec in able for slot in slots_in(spec) for name in volumes_in(spec, slot)}
-    plain = frozenset(mounted).difference(*(label.names for label in wanted))
+    plain = frozenset(mounted).difference(*(group.names for group in wanted))
     return Wishes(groups=wanted, plain=plain, units=wanted)
 
 
@@ -215,10 +215,9 @@ def _can_move(spec: ServiceSpec) -> bool:
     return is_container and not spec.mode.is_global
 
 
-# --- shapes ---------------------------------------------------------------------------------------
-# Create volume groups where their data is, and let volumes join and leave them as the specs ask.
-#
-# Two groups become one on a common node: one releases its volumes, and the leading one adopts them.
+# --- forming the groups ---------------------------------------------------------------------------
+# A group is created where its data is, and volumes join and leave it as the specs ask. Two groups
+# become one on a common node: one releases its volumes, and the leading one adopts them.
 
 
 def shape_groups(state: PassState) -> None:

@@ -1,4 +1,4 @@
-"""Keep the data keys of a directory in a small file, each encrypted with a wrapping key.
+"""Encrypt data with data keys, and keep these in a small file, encrypted with a wrapping key.
 
 The wrapping key is not in the file. As long as the cluster is unlocked, it follows from the node's
 own key file, and the node starts by itself. In a locked cluster it follows from the unlock key,
@@ -194,11 +194,11 @@ def _decoded(copy: bytes) -> KeyRecord | None:
         return None
 
 
-# --- data keys ------------------------------------------------------------------------------------
-# Encrypt pieces of data with a data key, and bind each piece to its place.
-#
-# The cipher is XChaCha20-Poly1305. Each piece gets a random nonce of 24 bytes, so nonces never have
-# to be counted, and a write that is repeated after a crash cannot use one twice.
+# --- encrypting data ------------------------------------------------------------------------------
+# Each piece of data is bound to its place. The cipher is XChaCha20-Poly1305. Each piece gets a
+# random nonce of 24 bytes, so nonces never have to be counted, and a write that is repeated after a
+# crash cannot use one twice.
+
 
 SECRET_BYTES = crypto_aead_xchacha20poly1305_ietf_KEYBYTES
 NONCE_BYTES = crypto_aead_xchacha20poly1305_ietf_NPUBBYTES

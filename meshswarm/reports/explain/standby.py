@@ -1,4 +1,4 @@
-"""Put the copies of volume groups into words. The view needs `TABLES`."""
+"""Put the copies, divisions and takeovers of volume groups into words. The view needs `TABLES`."""
 
 import math
 from collections.abc import Iterator, Sequence
@@ -133,8 +133,7 @@ def _line(view: View, row: VolumeGroup, standby: Standby, status: CopyStatus | N
     )
 
 
-# --- standby joins --------------------------------------------------------------------------------
-# Say how the volumes of services that must share a node differ from one volume group.
+# --- co-located volumes that are not one volume group ---------------------------------------------
 
 
 def divisions(view: View, unit: Wanted, wishes: Wishes) -> Iterator[tuple[str, str, bool]]:
@@ -160,8 +159,9 @@ def divisions(view: View, unit: Wanted, wishes: Wishes) -> Iterator[tuple[str, s
         yield row.main_volume, f"{text} share a node; {why}", is_apart
 
 
-# --- standby losses -------------------------------------------------------------------------------
-# Say what each takeover has lost. `why`, `doctor`, alerts and the dashboard share these words.
+# --- what each takeover has lost ------------------------------------------------------------------
+# `why`, `doctor`, alerts and the dashboard share these words.
+
 
 MAX_TITLE = 30
 
@@ -253,7 +253,7 @@ def app_title(view: View, row: VolumeGroup, most: int = MAX_TITLE) -> str:
     stacks = {service.spec.stack for service in filter(None, map(view.service_named, row.services))}
     own = (service.spec.name for service in view.services.values() if service.spec.stack in stacks)
     is_only = len(stacks) == 1 and all(
-        x.id == row.id for address in own for x in volume_groups_of(view, address)
+        group.id == row.id for name in own for group in volume_groups_of(view, name)
     )
     return (is_only and stacks.pop()) or short_title(row, most)
 

@@ -1,4 +1,4 @@
-"""List the ways out of an outage by their harm: wait, standby, older data, empty start."""
+"""Find outages, and list the ways out by their harm: wait, standby, older data, empty start."""
 
 from collections.abc import Iterable, Iterator
 
@@ -126,10 +126,10 @@ def _waiting(view: View, outage: Outage) -> Iterator[Remedy]:
 def _from_repository(view: View, outage: Outage) -> Iterator[Remedy]:
     """Yield a restore for each service that mounts the data. Co-located ones wait together."""
     owned: dict[str, list[backups.Data]] = {}
-    for other in backups.data_in(view) if view.backups else ():
-        if other.node_id == outage.node_id and other.name in outage.data and other.services:
-            owner = outage.service if outage.service in other.services else other.services[0]
-            owned.setdefault(owner, []).append(other)
+    for item in backups.data_in(view) if view.backups else ():
+        if item.node_id == outage.node_id and item.name in outage.data and item.services:
+            owner = outage.service if outage.service in item.services else item.services[0]
+            owned.setdefault(owner, []).append(item)
     for owner, data in owned.items():
         backup = backups.backup_of(view, owner)
         if backup is not None and (harm := _harm_of(view, backup, owner, data)):
@@ -152,9 +152,7 @@ def _harm_of(view: View, backup: Backup, owner: str, data: list[backups.Data]) -
     """Return what a restore loses; empty if the backup brings none of this data back."""
     specs = (job.spec.service.backup for job in view.jobs.values())
     rebuilt = {name for spec in specs if spec and spec.service == owner for name in spec.rebuilds}
-    parts = {
-        other.name: backups.part_for(backup, other) for other in data if other.name not in rebuilt
-    }
+    parts = {item.name: backups.part_for(backup, item) for item in data if item.name not in rebuilt}
     lacking = [name for name, part in parts.items() if part is None]
     harm = "later writes are lost"
     if lacking:
@@ -184,10 +182,8 @@ def _from_nodes(view: View, outage: Outage) -> Iterator[Remedy]:
                 break
 
 
-# --- outages --------------------------------------------------------------------------------------
-# Find the services that the cluster cannot bring back by itself.
-#
-# `ways_out` says what helps.
+# --- outages: services that the cluster cannot bring back by itself -------------------------------
+
 
 TABLES: tuple[Table, ...] = tuple(
     dict.fromkeys((*standby.TABLES, *backups.TABLES, Table.NODE_POOLS))

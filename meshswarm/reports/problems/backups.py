@@ -69,10 +69,7 @@ def _of_databases(view: View) -> Iterator[Problem]:
     dumped = {spec.service for spec in dumps if spec.before}
     data = [data for data in backups.data_in(view) if not data.is_excluded]
     live = {
-        name
-        for other in data
-        if other.name not in groups_by_volume(view)
-        for name in other.services
+        name for item in data if item.name not in groups_by_volume(view) for name in item.services
     }
     parts = [part for row in backups.newest_first(view)[:1] for part in row.parts]
     torn = {slot.rpartition(".")[0] for part in parts if part.is_torn for slot in part.slots}

@@ -1,4 +1,4 @@
-"""List the problems of a cluster."""
+"""List the problems of a cluster, and find the problem that has caused another one."""
 
 from collections.abc import Iterable, Iterator, Sequence
 
@@ -109,7 +109,7 @@ def _recovered(view: View, found: Sequence[Problem]) -> Iterator[Problem]:
 
 
 # --- causes ---------------------------------------------------------------------------------------
-# Find the problem that has caused another one.
+
 
 FRESH_MS = 300_000
 """For this time after the loss of a node, the loss explains all trouble in the stacks that had

@@ -1,4 +1,4 @@
-"""Define a problem and its remedies."""
+"""Define a problem, its remedies, and the measures from which problems are found."""
 
 from collections.abc import Mapping, Sequence
 from typing import Literal
@@ -171,8 +171,8 @@ def problem_row(problem: Problem) -> dict[str, object]:
     }
 
 
-# --- measures -------------------------------------------------------------------------------------
-# Define what is measured beside the state: the managers' answers, clocks and requests.
+# --- what is measured beside the state: the managers' answers, clocks and requests ----------------
+
 
 START = "systemctl enable --now meshswarm"
 

@@ -1,4 +1,4 @@
-"""Find the problems in how the hosts of a cluster and its published ports are set up."""
+"""Find the problems in the setup of a cluster's hosts, published ports and certificates."""
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
@@ -140,9 +140,8 @@ def _of_transport(view: View) -> Iterator[Problem]:
         )
 
 
-# --- certificates ---------------------------------------------------------------------------------
-# Find the certificates that cannot be obtained or renewed, or that expire soon, the
-# middlewares that have no effect, and a DNS provider that fails.
+# --- certificates, the DNS provider, and middlewares without effect -------------------------------
+
 
 ORDER_FAILURES = 3
 """How many orders of a certificate must fail in a row. The third comes after 11 minutes."""

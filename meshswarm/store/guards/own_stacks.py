@@ -1,4 +1,4 @@
-"""Take the rows of other stacks out of what a client that is limited to stacks reads."""
+"""Limit what a client reads to the rows of its own stacks, and check the restores that it plans."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
@@ -142,18 +142,17 @@ class _Reader:
                 return self._has(VOLUME, *row.names)
             case Image():
                 files = [row.manifest.files.stack] if row.manifest.files else []
-                stacks = {*files, *(image.stack for image in row.names)}
+                stacks = {*files, *(named.stack for named in row.names)}
                 return not stacks or not stacks.isdisjoint(("", *self._stacks))
             case Certificate():
                 return self._has_domain(row.name)
         return False
 
 
-# --- restores -------------------------------------------------------------------------------------
-# Check a restore that a client without the role `admin` has planned.
-#
+# --- restores planned without the role `admin` ----------------------------------------------------
 # The leader and the agents trust every field of the row. So the row may only have the fields that
 # are listed here, and each of them must agree with the cluster's state.
+
 
 _ALLOWED = (
     *("id", "title", "backup", "node_id", "parts", "empties", "folders", "replaces"),

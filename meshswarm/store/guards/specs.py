@@ -40,7 +40,7 @@ class Reach:
     own: str = ""
     """With any value, these fields concern the service alone."""
     stacks: str = ""
-    """These can reach other stacks. `command_access` or `guards.specs` checks their values."""
+    """These can reach other stacks. `command_access` or `SpecGuard` checks their values."""
     host: str = ""
     """These can give power over a host. `model.powers` checks their values."""
 
@@ -229,7 +229,7 @@ class SpecGuard:
         """Yield how the spec could choose the node of `others`, which are in its network."""
         name = use.name
         uses = (network for own in self._own.values() for network in own.task.networks)
-        was_local = is_own and any(value.name == name and value.why_local for value in uses)
+        was_local = is_own and any(network.name == name and network.why_local for network in uses)
         spans = not was_local if is_own else any(not (x.external or x.why_local) for x in others)
         if spans and not use.why_local:
             return
@@ -308,8 +308,9 @@ def _settings(use: NetworkUse) -> NetworkUse:
     return evolve(use, aliases=(), endpoint={}, labels={})
 
 
-# --- folders --------------------------------------------------------------------------------------
-# Keep a limited key from the files of other stacks' projects, which travel as blobs.
+# --- project files --------------------------------------------------------------------------------
+# The files of projects travel as blobs. A limited key must not reach those of other stacks.
+
 
 SUBPATH_ENGINE = 26
 """The first engine that mounts a part of a volume without following links out of it."""

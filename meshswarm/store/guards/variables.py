@@ -113,7 +113,7 @@ def _wording(wording: str) -> str:
     """Leave out the differences that repeat `Env` in the order in which a client has posted it."""
     if '"Env"' not in wording:
         return wording
-    return json.dumps([load for load in json.loads(wording) if '"Env"' not in json.dumps(load)])
+    return json.dumps([item for item in json.loads(wording) if '"Env"' not in json.dumps(item)])
 
 
 def _restore(row: Restore) -> Restore:

@@ -33,8 +33,8 @@ from meshswarm.store.topics.nodes import RecordNodeEvent
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 
-# --- clock ----------------------------------------------------------------------------------------
-# Set the log's time back, after a wrong clock has moved it ahead.
+# --- the log's time -------------------------------------------------------------------------------
+
 
 EARLY_MS = 60_000
 """A scheduled run that began earlier than this before its true time is repeated at that time."""
@@ -79,8 +79,7 @@ def _planned_anew(job: Job, moved: Job, now_ms: int) -> Job:
     )
 
 
-# --- locks ----------------------------------------------------------------------------------------
-# Lock and unlock the cluster.
+# --- the lock -------------------------------------------------------------------------------------
 
 
 def lock_cluster(transaction: Transaction, command: LockCluster) -> Effects:
@@ -108,8 +107,8 @@ def unlock_cluster(transaction: Transaction, command: UnlockCluster) -> Effects:
     return (("cluster", "unlocked"),)
 
 
-# --- owners ---------------------------------------------------------------------------------------
-# Carry out the commands that record the owners of objects, and the defaults of new stacks.
+# --- owners and defaults --------------------------------------------------------------------------
+
 
 MAX_OWNERS = 500_000
 """How many objects may have a recorded owner, including those of removed stacks."""
@@ -132,8 +131,8 @@ def set_defaults(transaction: Transaction, command: SetDefaults) -> Effects:
     return ((DEFAULTS, "updated"),)
 
 
-# --- restored -------------------------------------------------------------------------------------
-# Begin a new cluster with the state in the backup of another cluster.
+# --- a new cluster from a backup ------------------------------------------------------------------
+
 
 NAME_CHARACTERS_MAX = 63
 

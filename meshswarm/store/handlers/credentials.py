@@ -28,8 +28,8 @@ from meshswarm.store.topics.credentials import (
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 
-# --- credentials ----------------------------------------------------------------------------------
-# Carry out commands about credentials for HTTP.
+# --- credentials for HTTP -------------------------------------------------------------------------
+
 
 MAX_OF_A_KIND = 100
 """How many tokens, certificates, links or sessions one client can have."""
@@ -140,8 +140,8 @@ def _check_limits(kept: list[Credential], kind: CredentialKind, client: Member) 
         )
 
 
-# --- registries -----------------------------------------------------------------------------------
-# Carry out commands about the cluster's logins for registries.
+# --- logins for registries ------------------------------------------------------------------------
+
 
 MAX_LOGINS = 100
 """For how many registries the cluster may have a login."""

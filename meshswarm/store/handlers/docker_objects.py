@@ -30,8 +30,8 @@ from meshswarm.store.topics.members import SetMemberRole
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table
 
-# --- docker objects -------------------------------------------------------------------------------
-# Carry out the commands of Docker's API.
+# --- services and networks ------------------------------------------------------------------------
+
 
 MAX_DECLARED_NETWORKS = 2_000
 """How many networks `docker network create` may make."""
@@ -118,8 +118,8 @@ def _check_size(what: str, posted: str) -> None:
         raise Invalid(f"the request for {what} has more than {MAX_POSTED_CHARACTERS} characters")
 
 
-# --- docker swarm ---------------------------------------------------------------------------------
-# Carry out the commands behind `docker swarm` and `docker node update`.
+# --- `docker swarm` and `docker node update` ------------------------------------------------------
+
 
 MAX_SETTINGS_CHARACTERS = 100_000
 """The size of a swarm's settings, and of a node's name and labels."""

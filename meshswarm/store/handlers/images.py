@@ -103,7 +103,7 @@ def _outdated(view: View) -> list[str]:
         series = {(repository_of(name.name), name.stack) for name in current}
         series = series or {(name.name, name.stack) for name in image.names}
         newer.update(series)
-        is_surplus = bool(series) and all(newer[sample] > KEPT_UNUSED for sample in series)
+        is_surplus = bool(series) and all(newer[key] > KEPT_UNUSED for key in series)
         if is_surplus or (not current and view.clock_ms - image.pushed_at_ms > GRACE_MS):
             outdated.append(image.digest)
     return outdated
@@ -130,9 +130,9 @@ def name_image(transaction: Transaction, command: NameImage) -> Effects:
     row = view.images.get(command.digest)
     if row is None or row.manifest.files is not None:
         raise NotFound(f"there is no image {short(command.digest)}", hint="push it again")
-    names = [image for image in row.names if (image.name, image.stack) != (name, stack)]
+    names = [named for named in row.names if (named.name, named.stack) != (name, stack)]
     if len(names) >= MAX_NAMES:
-        oldest = next((image for image in names if stack in ("", image.stack)), None)
+        oldest = next((named for named in names if stack in ("", named.stack)), None)
         if oldest is None:
             raise Invalid(f"image {short(row.digest)} has {MAX_NAMES} names, its limit")
         names.remove(oldest)
@@ -163,7 +163,7 @@ def with_names(roll_back: Handler) -> Handler:
             service.name: service.task.image_digest for service in present_specs(transaction.view)
         }
         effects = roll_back(transaction, command)
-        for spec in sorted(present_specs(transaction.view), key=lambda service: service.name):
+        for spec in sorted(present_specs(transaction.view), key=lambda spec: spec.name):
             if left.get(spec.name) != spec.task.image_digest:
                 _take_name_back(transaction, spec, left.get(spec.name))
         return effects
@@ -178,14 +178,14 @@ def _take_name_back(transaction: Transaction, spec: ServiceSpec, rejected: str |
         return  # a name stays if it means a newer build by now
     if (back := transaction.view.images.get(spec.task.image_digest)) is not None:
         had = next(
-            (image for image in reversed(back.names) if image.name == name), ImageName(name=name)
+            (named for named in reversed(back.names) if named.name == name), ImageName(name=name)
         )
         command = NameImage(digest=back.digest, name=name, stack=stack, sources=had.sources)
         name_image(transaction, evolve(command, source_id=had.source_id))
     while back is None and (row := image_named(transaction.view, name, stack)):
         names = tuple(
-            evolve(image, rejected_by=(*image.rejected_by, stack)) if image.name == name else image
-            for image in _without(row, name, stack).names
+            evolve(named, rejected_by=(*named.rejected_by, stack)) if named.name == name else named
+            for named in _without(row, name, stack).names
         )
         transaction.put_row(Table.IMAGES, row.digest, evolve(row, names=names))
 
@@ -197,12 +197,12 @@ def remove_image(transaction: Transaction, command: RemoveImage) -> Effects:
     if row and row.manifest.files and stack in ("", row.manifest.files.stack):
         return _discard(transaction, row, force=command.force)
     if not stack and (row := view.images.get(name)) is not None:
-        row = evolve(row, names=tuple(evolve(image, is_current=False) for image in row.names))
+        row = evolve(row, names=tuple(evolve(named, is_current=False) for named in row.names))
     elif (row := _holder(view, name, stack)) is not None:
         row = _without(row, name, stack)
     else:
         raise NotFound(f"the cluster has no image {name!r:.100}", hint="meshswarm image ls")
-    is_named = any(image.is_current for image in row.names)
+    is_named = any(named.is_current for named in row.names)
     users = [] if is_named else users_of(view, row.digest)
     if users and not command.force:
         raise Conflict(

@@ -278,10 +278,9 @@ def _job(transaction: Transaction, job_id: JobId) -> Job:
     return job
 
 
-# --- cron services --------------------------------------------------------------------------------
-# Keep a job beside each service that Docker's clients post with the labels of swarm-cronjob.
-#
-# The service stays, so that those clients can inspect, update and remove it. The job has its name.
+# --- services with the labels of swarm-cronjob ----------------------------------------------------
+# Such a service gets a job of the same name. The service stays, so that the clients of Docker's API
+# that posted it can inspect, update and remove it.
 
 
 def job_beside(view: View, service: Service | None) -> Job | None:

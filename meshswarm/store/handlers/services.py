@@ -327,10 +327,6 @@ def _touch_stack(
         transaction.put_stack(evolve(present, updated_at_ms=view.clock_ms))
 
 
-# --- dependency cycles ----------------------------------------------------------------------------
-# Refuse services that wait for each other to start.
-
-
 def refuse_circle(view: View, names: Iterable[str]) -> None:
     """Raise `Invalid` if one of these services depends on itself, directly or through others."""
     done: set[str] = set()

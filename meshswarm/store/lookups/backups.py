@@ -218,10 +218,8 @@ def _owners(slots: Iterable[str]) -> set[str]:
 def newest_with(view: View, data: Iterable[Data], until_ms: int | None = None) -> Backup | None:
     """Return the newest backup that has all of this data, as far as any backup has it."""
     rows = [row for row in newest_first(view) if until_ms is None or row.started_at_ms <= until_ms]
-    saved = [other for other in data if any(part_for(row, other) for row in rows)]
-    return next(
-        (row for row in rows if saved and all(part_for(row, other) for other in saved)), None
-    )
+    saved = [item for item in data if any(part_for(row, item) for row in rows)]
+    return next((row for row in rows if saved and all(part_for(row, item) for item in saved)), None)
 
 
 def backup_of(view: View, service: str) -> Backup | None:

@@ -13,9 +13,6 @@ from meshswarm.model.volume import Mount
 from meshswarm.store.lookups.volume_transfers import specs_moving_to
 from meshswarm.store.view import View
 
-# --- images ---------------------------------------------------------------------------------------
-# Look up the cluster's images: by name, by their users, and the nodes that can have them.
-
 KEEPERS = 2
 """How many nodes keep all layers of an image, for nodes that need the image later."""
 
@@ -41,8 +38,8 @@ def naming_of(view: View, name: str, stack: str | None) -> ImageName | None:
     """Return the push through which a name means its image for this stack."""
     image, wanted = image_named(view, name, stack), familiar(name)
     names = image.names if image else ()
-    fitting = (other for other in names if other.name == wanted and other.counts_for(stack))
-    return max(fitting, key=lambda other: other.pushed_at, default=None)
+    fitting = (named for named in names if named.name == wanted and named.counts_for(stack))
+    return max(fitting, key=lambda named: named.pushed_at, default=None)
 
 
 def users_of(view: View, digest: str) -> list[str]:
@@ -104,10 +101,6 @@ def engine_nodes(view: View) -> list[Node]:
         if node.state is not NodeState.DOWN and RuntimeKind.DOCKER in node.description.runtimes
     )
     return sorted(nodes, key=lambda node: node.role is not NodeRole.MANAGER)
-
-
-# --- registries -----------------------------------------------------------------------------------
-# Find the nodes that can talk to registries, and those that pull from one.
 
 
 def asking_nodes(view: View) -> list[Node]:

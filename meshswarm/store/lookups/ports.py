@@ -10,9 +10,6 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.store.view import View
 
-# --- ports ----------------------------------------------------------------------------------------
-# Find the services that need the same port of a node, and the ports that are not for everybody.
-
 _ANY_ADDRESS = {"", "0.0.0.0", "::"}
 
 _DATABASE_PORTS = {1433, 3306, 5432, 6379, 6432, 9200, 11211, 27017}
@@ -67,9 +64,6 @@ def private_ports(task: TaskSpec) -> list[Port]:
     """Return the task's published ports that are closed to the internet."""
     return [port for port in open_ports(task) if is_private(port, of_database=is_database(task))]
 
-
-# --- networks -------------------------------------------------------------------------------------
-# Find the cluster's pool of addresses for networks that span hosts.
 
 Users = Sequence[tuple[Service, NetworkUse]]
 """The services that use one network."""

@@ -15,8 +15,7 @@ from meshswarm.store.lookups.volumes import slot_of
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 
-# --- replacements ---------------------------------------------------------------------------------
-# Tell which services are between two tasks on purpose, and which other services need them.
+# --- services that are between two tasks on purpose -----------------------------------------------
 
 
 def dependents_of(view: View, names: Iterable[str]) -> set[ServiceId]:
@@ -116,10 +115,10 @@ def _was_stopped(view: View, task: Task) -> bool:
     return is_asked and is_orderly and task.ending in (Reason.NONE, Reason.VOLUME_TRANSFER)
 
 
-# --- vacancies ------------------------------------------------------------------------------------
-# Find the slots that lack a task on their node, among the services that others can crowd out.
-#
-# The result is a function of the view. It is computed from an earlier one, by the rows that differ.
+# --- slots that lack a task on their node ---------------------------------------------------------
+# Only services that others can crowd out count. The result is a function of the view. It is
+# computed from an earlier result, by the rows that differ.
+
 
 Place = tuple[ServiceId, str]
 """The service of a main container, and a slot that it has in common with its sidecars."""

@@ -1,4 +1,4 @@
-"""Find the group of a volume or a task, and the specs that move with a group."""
+"""Look up volume groups, the specs that move with them, and the stacks that are protected."""
 
 from collections.abc import Collection, Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Network
@@ -270,8 +270,7 @@ def _peer(view: View, node_id: NodeId) -> GroupPeer | None:
     return GroupPeer(public_key=member.public_key, address=address)
 
 
-# --- protection -----------------------------------------------------------------------------------
-# Look up which stacks are protected as a whole.
+# --- stacks that are protected as a whole ---------------------------------------------------------
 
 
 def protects_by_default(view: View) -> bool:

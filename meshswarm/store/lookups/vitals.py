@@ -12,8 +12,7 @@ from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 
-# --- vitals ---------------------------------------------------------------------------------------
-# Look up what the leader has observed of a service, and put it into words.
+# --- observations of services ---------------------------------------------------------------------
 
 
 def observation_of(view: View, service: Service) -> Observation:
@@ -100,8 +99,7 @@ def about_image(view: View, service: Service) -> str:
     return f"{spec.task.image} of {spec.name} has a new image ({shown}); {then}"
 
 
-# --- last words -----------------------------------------------------------------------------------
-# Find the last words of failed tasks.
+# --- last words of failed tasks -------------------------------------------------------------------
 
 
 def words_of(view: View, service_id: ServiceId) -> list[LastWords]:

@@ -1,4 +1,4 @@
-"""Find the transfers that concern a volume, and the tasks that a transfer concerns."""
+"""Find the transfers of a volume and the tasks that they concern, and the source of a backup."""
 
 from collections.abc import Collection, Mapping, Sequence
 
@@ -138,8 +138,7 @@ def name_of(view: View, node_id: NodeId) -> str:
     return node_id if node is None else node.name
 
 
-# --- volume backups -------------------------------------------------------------------------------
-# Find the node that has a volume's data, and the task in which a backup's command runs.
+# --- the node and the task that serve a volume's backup -------------------------------------------
 
 
 class NodeDown(Conflict):

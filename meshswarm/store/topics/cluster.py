@@ -6,9 +6,6 @@ from meshswarm.ids import NodeId
 from meshswarm.model.network import Network
 from meshswarm.model.stack import Owner
 
-# --- clock ----------------------------------------------------------------------------------------
-# Define the command that corrects the log's time. It belongs to `store.commands.Simple`.
-
 
 @frozen(kw_only=True)
 class SetClockBack:
@@ -24,19 +21,11 @@ class SetClockBack:
     """Earlier log times are taken to be right, and stay."""
 
 
-# --- cluster defaults -----------------------------------------------------------------------------
-# Define the command that sets the cluster's defaults. It belongs to `store.commands.Simple`.
-
-
 @frozen(kw_only=True)
 class SetDefaults:
     """Set the defaults for new stacks. No stack that exists changes."""
 
     standby: bool
-
-
-# --- locks ----------------------------------------------------------------------------------------
-# Define the commands that lock and unlock a cluster. They belong to `store.commands.Simple`.
 
 
 @frozen(kw_only=True)
@@ -59,8 +48,7 @@ class UnlockCluster:
 LockCommand = LockCluster | UnlockCluster
 
 
-# --- owners ---------------------------------------------------------------------------------------
-# Define the controllers' command that records owners.
+# --- commands of controllers ----------------------------------------------------------------------
 
 
 @frozen(kw_only=True)
@@ -68,10 +56,6 @@ class RecordOwners:
     """Record the stacks to which these objects belong. An object that has a stack keeps it."""
 
     owners: tuple[Owner, ...]
-
-
-# --- networks -------------------------------------------------------------------------------------
-# Define the controllers' commands about networks across hosts.
 
 
 @frozen(kw_only=True)

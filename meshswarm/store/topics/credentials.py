@@ -1,13 +1,13 @@
-"""Define the commands about credentials for HTTP, and about logins for registries."""
+"""Define the commands about credentials for HTTP, and about logins for registries.
+
+The commands about credentials contain digests, never secrets.
+"""
 
 from attrs import field, frozen
 
 from meshswarm.ids import NodeId
 from meshswarm.model.credential import CredentialKind
 from meshswarm.model.registry import RegistryLogin
-
-# --- credentials ----------------------------------------------------------------------------------
-# Define the commands about credentials for HTTP. They contain digests, never secrets.
 
 
 @frozen(kw_only=True)
@@ -38,10 +38,6 @@ class EndCredentials:
 
 
 CredentialCommand = PutCredential | StartSession | EndCredentials
-
-
-# --- registries -----------------------------------------------------------------------------------
-# Define the commands about the cluster's logins for registries.
 
 
 @frozen(kw_only=True)

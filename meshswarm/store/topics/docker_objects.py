@@ -11,9 +11,6 @@ from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.service import ServiceSpec
 from meshswarm.store.topics.members import PutJoinToken
 
-# --- docker objects -------------------------------------------------------------------------------
-# Define the commands of Docker's API that differ from those of the command line.
-
 
 @frozen(kw_only=True)
 class PostService:
@@ -53,10 +50,6 @@ class ReleaseFile:
 
 
 DockerCommand = PostService | DeclareNetwork | RemoveNetwork | ReleaseFile
-
-
-# --- docker swarm ---------------------------------------------------------------------------------
-# Define the commands behind `docker swarm` and `docker node update`.
 
 
 @frozen(kw_only=True)

@@ -6,9 +6,6 @@ from meshswarm.ids import ServiceId, Version
 from meshswarm.model.autoscale import Step
 from meshswarm.model.node_pool import PoolEvent, PoolSpec, PoolState
 
-# --- pools ----------------------------------------------------------------------------------------
-# Define the commands about pools of nodes.
-
 
 @frozen(kw_only=True)
 class PutPool:
@@ -54,10 +51,6 @@ class PutPoolToken:
 
 
 PoolCommand = PutPool | RemovePool | StepPool | PutPoolToken
-
-
-# --- autoscale ------------------------------------------------------------------------------------
-# Define the command by which the leader changes the replicas of an autoscaled service.
 
 
 @frozen(kw_only=True)

@@ -6,9 +6,6 @@ from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.kept_logs import KeptLine
 from meshswarm.model.vitals import Observation
 
-# --- vitals ---------------------------------------------------------------------------------------
-# Define the commands with which the leader records what it observes of services.
-
 
 @frozen(kw_only=True)
 class Observe:
@@ -24,10 +21,6 @@ class JudgeRollout:
     service_id: ServiceId
     edition: int
     rejection: str = ""
-
-
-# --- last words -----------------------------------------------------------------------------------
-# Define the command that keeps the last lines of a failed task.
 
 
 @frozen(kw_only=True)

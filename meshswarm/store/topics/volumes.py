@@ -9,9 +9,7 @@ from meshswarm.ids import Index, NodeId, ServiceId
 from meshswarm.model.volume import DatabaseUse
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 
-# --- volumes --------------------------------------------------------------------------------------
-# Define the commands about volumes that bind slots to nodes. They belong to
-# `store.commands.Simple`.
+# --- volumes that bind slots to nodes -------------------------------------------------------------
 
 
 @frozen(kw_only=True)
@@ -69,8 +67,7 @@ class ForgetVolumes:
 VolumeCommand = BindPaths | ForgetVolumes | HoldVolumes
 
 
-# --- volume transfers -----------------------------------------------------------------------------
-# Define the commands that begin, advance and end transfers of volumes.
+# --- transfers ------------------------------------------------------------------------------------
 
 
 @stored_as(retains="keeps_aside")

@@ -13,7 +13,7 @@ from meshswarm.model.alert import AlertChange, AlertKind
 from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.reports.event_history import changes, concerns, past
-from meshswarm.reports.explain import standby as standby
+from meshswarm.reports.explain import standby
 from meshswarm.reports.explain.standby import LOSS_ALERT_MS, LOSS_TOLD_MS
 from meshswarm.reports.problems.standby import CATCH_UP_MS, HELP
 from meshswarm.reports.why import why

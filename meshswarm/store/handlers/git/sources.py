@@ -241,11 +241,9 @@ def _put(transaction: Transaction, row: GitStack) -> None:
     transaction.put_row(Table.GIT_STACKS, row.name, row)
 
 
-# --- stored files ---------------------------------------------------------------------------------
-# Take back the configs and secrets that a git source has stored for a commit that never ran.
-#
+# --- configs and secrets of a commit that never ran -----------------------------------------------
 # A deploy stores them before it changes the stack. Running services keep the old contents, but the
-# next run of a job would get the new ones.
+# next run of a job would get the new ones. So they are taken back.
 
 
 def with_replaced(before: View, view: View, row: GitStack, *, is_by_source: bool) -> GitStack:

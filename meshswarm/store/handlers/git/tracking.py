@@ -1,4 +1,4 @@
-"""After each log entry, update the outcome and the drift of the stacks that follow git.
+"""After each log entry, update the outcome, drift and events of the stacks that follow git.
 
 No handler has to know about this, so a change by any command or front end is noticed.
 """
@@ -212,10 +212,9 @@ def _decided_by_file(view: View, revision: StackRevision, spec: ServiceSpec) -> 
 
 
 # --- events ---------------------------------------------------------------------------------------
-# Keep the last events of each git source and stack in its row.
-#
-# A refused commit makes no revision, and mended drift leaves no trace, so nothing else recalls
-# them.
+# Each source and stack keeps its last events in its row. Nothing else records them: a refused
+# commit makes no revision, and mended drift leaves no trace.
+
 
 KEPT_EVENTS = 30
 
