@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response, StreamingResponse
 from starlette.routing import Route
 
-from meshswarm.api import app as health
+from meshswarm.api import app
 from meshswarm.api.access import caller_of
 from meshswarm.model.access import Access, AccessRole, Need
 from meshswarm.model.credential import SESSION_MS, CredentialKind, credential_id, digest_of
@@ -48,7 +48,7 @@ async def endless(request: Request) -> Response:
 @pytest.fixture(autouse=True)
 def _routes(monkeypatch):
     added = [Route(path, who, methods=["GET", "POST"]) for path in ("/who", "/ui/who", "/uiwho")]
-    monkeypatch.setattr(health, "ROUTES", (*health.ROUTES, *added, Route("/endless", endless)))
+    monkeypatch.setattr(app, "ROUTES", (*app.ROUTES, *added, Route("/endless", endless)))
 
 
 @asynccontextmanager

@@ -12,7 +12,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from meshswarm.actions import clients as credential_calls
-from meshswarm.api import app as health
+from meshswarm.api import app
 from meshswarm.api.access import caller_of
 from meshswarm.api.forwarding import Forwarder, listening
 from meshswarm.client import Client, connected
@@ -64,7 +64,7 @@ async def forwarded(client: Client, reported: list[str]) -> AsyncIterator[httpx2
 
 async def test_a_tunnel_serves_only_its_client_and_moves_to_another_manager(tmp_path, monkeypatch):
     route = Route("/ui/echo", echo, methods=["GET", "POST"])
-    monkeypatch.setattr(health, "ROUTES", (*health.ROUTES, route))
+    monkeypatch.setattr(app, "ROUTES", (*app.ROUTES, route))
     reported: list[str] = []
     async with managers(tmp_path) as cluster:
         _, second, third = cluster.members  # the first one serves no HTTP
