@@ -373,4 +373,4 @@ def peers_of(pid: int) -> set[str]:
         with suppress(OSError):  # the container has ended, or the kernel has no IPv6
             text = Path(f"/proc/{pid}/net/{table}").read_text()
             found.update(re.findall(r"([0-9A-F]{8}):[0-9A-F]{4} 01 ", text))
-    return {socket.inet_ntoa(struct.pack("=I", int(path, 16))) for path in found}
+    return {socket.inet_ntoa(struct.pack("=I", int(digits, 16))) for digits in found}

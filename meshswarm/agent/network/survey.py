@@ -152,7 +152,7 @@ def best_address(addresses: Sequence[str]) -> str:
     outer = [address for address in map(ip_address, addresses) if not address.is_loopback]
     if addresses and not outer:
         return LOOPBACK
-    return next((str(info) for info in outer if info.version == 4), "")
+    return next((str(address) for address in outer if address.version == 4), "")
 
 
 def _save(file: Path, text: str) -> None:

@@ -175,7 +175,7 @@ async def break_locks(restic: Restic, dead_hosts: Collection[str]) -> None:
     found = await locks(restic)
     if not 0 < len(found) <= MAX_LOCKS:
         return
-    holders = {(await restic.read("cat", "lock", path))["hostname"] for path in found}
+    holders = {(await restic.read("cat", "lock", lock))["hostname"] for lock in found}
     if holders.issubset(dead_hosts):
         await restic.output("unlock", "--remove-all")
 

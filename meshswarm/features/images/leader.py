@@ -67,7 +67,7 @@ def location_of(view: View, node_id: NodeId, digest: str) -> Location:
     All nodes see the same chain: the targets of the push, then the nodes with tasks of the image.
     """
     able, image, running = _able(view), view.images.get(digest), _running(view, digest)
-    order = [other for other in able if other in running]
+    order = [candidate for candidate in able if candidate in running]
     keepers, upstream = [], []
     if image is None:
         # A copy cannot be checked against a registry's digest, so not every worker is asked.
@@ -76,7 +76,7 @@ def location_of(view: View, node_id: NodeId, digest: str) -> Location:
         keepers = _keepers(image, able, _needed(view))
         # Further keepers come last, so that a deploy does not reorder a chain that is at work.
         linked = (*keepers[:KEEPERS], *image.nodes, *order, *keepers)
-        order = [other for other in dict.fromkeys(linked) if other in able]
+        order = [candidate for candidate in dict.fromkeys(linked) if candidate in able]
         if node_id in order:
             upstream = order[: order.index(node_id)][::-1][:MAX_UPSTREAM]
         order = [*keepers, *order, *able]

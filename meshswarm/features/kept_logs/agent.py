@@ -275,7 +275,7 @@ class LogKeeper:
         present = {
             key for key, known in self._known.items() if known.is_assigned and not known.is_going
         }
-        rows = [log for log in _meant(self._kept.values(), wanted) if log.task.id not in present]
+        rows = [copy for copy in _meant(self._kept.values(), wanted) if copy.task.id not in present]
         rows += self._uncopied(wanted)
         return Reply(None, in_parts(await asyncio.to_thread(codec.encode, rows)))
 
@@ -284,7 +284,7 @@ class LogKeeper:
         wanted = codec.structure(request.body, KeptRequest)
         await self._is_loaded.wait()
         meant = _meant(self._kept.values(), wanted)
-        if not (rows := [log for log in meant if log.size_bytes or not log.gap]):
+        if not (rows := [copy for copy in meant if copy.size_bytes or not copy.gap]):
             raise NotFound("its log was removed from its node")
         if not rows[0].size_bytes:
             return

@@ -150,7 +150,7 @@ class Vitals:
         nodes = [key for key in _ready(view) if any(task.node_id == key for task in tasks)]
         async with asyncio.TaskGroup() as group:
             asked = [group.create_task(self._ask(node_id), name="answers") for node_id in nodes]
-        answers, now_s = [mount.result() for mount in asked], time.monotonic()
+        answers, now_s = [question.result() for question in asked], time.monotonic()
         # Requests that an entry counted during a long silence do not belong to the last minute.
         fresh = {x.id for x in tasks if now_s - self._heard_s.get(x.id, -math.inf) < BLIND_S}
         self._counters = {key: self._counters[key] for key in fresh}

@@ -288,13 +288,13 @@ def newest_copy(
     ]
     if until_ms is None:
         early = [pair for pair in early if pair[0].origin is None] or early
-    needed = {other.name for other in data if is_in_use(view, other) and not other.is_excluded}
+    needed = {item.name for item in data if is_in_use(view, item) and not item.is_excluded}
     needed &= {name for _, names in early for name in names}
     if not needed:  # the service is gone, and a partial backup may lack its most important data
         early.sort(key=lambda pair: not pair[0].content.is_whole)
     if found := next((copy for copy, names in early if needed <= names), None):
         return found
-    title = listed(sorted({other.name for other in data}), most=3)
+    title = listed(sorted({item.name for item in data}), most=3)
     when = "" if until_ms is None else f" up to {utc_time(until_ms, with_seconds=True)}"
     oldest = (copy.content.started_at_ms for copy, _ in covers[-1:] if not early)
     first = f"meshswarm backup {'run' if plan_of(view) else 'enable REPOSITORY'}"
@@ -318,7 +318,7 @@ def copy_until(
     """
 
     def bases(copy: Copy) -> list[Recovery]:
-        return [x.recovery for other in data if (x := part_for(copy.content, other)) and x.recovery]
+        return [x.recovery for item in data if (x := part_for(copy.content, item)) and x.recovery]
 
     ended = [x for x in copies if until_ms is None or all(y.at_ms <= until_ms for y in bases(x))]
     try:
@@ -328,7 +328,7 @@ def copy_until(
             error.hint = f"the earliest time is {utc_time(min(ends), with_seconds=True)}"
         raise
     lines = {row.stream.archive.line for row in view.volume_sets.values()}
-    is_gone = any(other.node_id and is_lost(view, other.node_id) for other in data)
+    is_gone = any(item.node_id and is_lost(view, item.node_id) for item in data)
     if until_ms is None and not is_gone:
         return copy
     if not bases(copy):  # the database was stopped at that time, and its WAL may have gone on
@@ -350,6 +350,6 @@ def is_in_use(view: View, data: Data) -> bool:
 
 def _covered(view: View, copy: Copy, data: Sequence[Data]) -> set[str]:
     """Return the data that the copy has, or that a dump in it rebuilds."""
-    names = {other.name for other in data if part_for(copy.content, other)}
+    names = {item.name for item in data if part_for(copy.content, item)}
     dumps = filter(None, (dump_of(view, name) for name in names if copy.kind != SNAPSHOT))
     return names.union(*(spec.rebuilds for spec in dumps))

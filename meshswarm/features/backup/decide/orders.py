@@ -55,12 +55,12 @@ def _next(plan: BackupPlan, schedule: str, last_ms: int) -> int | None:
 def connected(data: Iterable[Data], links: Callable[[Data], Iterable[str]]) -> list[list[Data]]:
     """Group the data. Items of one node form a group if they share a slot or are co-located."""
     groups: list[tuple[set[tuple[NodeId | None, str]], list[Data]]] = []
-    for other_data in data:
-        marks = {(other_data.node_id, mark) for mark in (*other_data.slots, *links(other_data))}
+    for item in data:
+        marks = {(item.node_id, mark) for mark in (*item.slots, *links(item))}
         joined = [group for group in groups if group[0] & marks]
         groups = [group for group in groups if not group[0] & marks]
         members = [other for _, others in joined for other in others]
-        groups.append((marks.union(*(known for known, _ in joined)), [*members, other_data]))
+        groups.append((marks.union(*(known for known, _ in joined)), [*members, item]))
     return [members for _, members in groups]
 
 
@@ -76,7 +76,7 @@ def to_save(view: View) -> list[list[Data]]:
     The data of a removed service is saved only if it was before, since it may have been excluded.
     """
     data = (data for data in data_in(view) if not data.is_excluded and not _is_left(view, data))
-    wanted = (other for other in data if other.services or newest_with(view, [other]))
+    wanted = (item for item in data if item.services or newest_with(view, [item]))
     return connected(wanted, lambda name: volume_groups_with(view, name))
 
 

@@ -109,10 +109,10 @@ def source_for(view: View, specs: Sequence[ServiceSpec]) -> VolumeGroup | Copy |
     slots, data = _slots(view, specs), data_for(view, specs)
     mounts = ((x, slots[spec.name]) for spec in specs for x in spec.task.mounts if not x.read_only)
     written = {data_name(*mount) for mount in mounts}
-    needed = [other for other in data if other.name in written and not other.is_excluded]
+    needed = [item for item in data if item.name in written and not item.is_excluded]
     names = {data.name for data in needed}
     for row in (group for group in sorted_groups(view) if not group.policy.streams):
-        if names <= {*row.names} and any(other.name in row.names for other in data):
+        if names <= {*row.names} and any(item.name in row.names for item in data):
             return row
     backup = newest_with(view, needed or data)
     if backup is not None and all(part_for(backup, data) for data in needed):
@@ -152,7 +152,7 @@ def plan_rehearsal(
         is_joint=True,
         opening=Opening(stack=stack, rehearsal=release),
     )
-    near = [row.origin.node_id if row.origin else None, *(other.node_id for other in data)]
+    near = [row.origin.node_id if row.origin else None, *(item.node_id for item in data)]
     near += (task.node_id for task in view.tasks.values() if task.stack == stack and task.is_live)
     nodes = [
         node_id

@@ -107,9 +107,9 @@ def groups_of(view: View, data: Sequence[Data]) -> list[list[Data]]:
             if spec.task.main_service:
                 yield f"{spec.task.main_service}.{slot.rpartition('.')[2]}"
 
-    stranded = connected((other for other in data_in(view) if is_stranded(view, other)), links)
-    present = [other for other in data if other.node_id and not is_lost(view, other.node_id)]
-    return [*(g for g in stranded if any(other in data for other in g)), *connected(present, links)]
+    stranded = connected((item for item in data_in(view) if is_stranded(view, item)), links)
+    present = [item for item in data if item.node_id and not is_lost(view, item.node_id)]
+    return [*(g for g in stranded if any(item in data for item in g)), *connected(present, links)]
 
 
 def plan_restore(

@@ -181,7 +181,7 @@ def _staying(view: View, keep: Keep, timezone: str) -> set[str]:
     in_use |= {snapshot.backup for row in view.volume_sets.values() for snapshot in row.kept}
     in_use &= view.backups.keys()
     in_use |= {row.id for row in rows[:1]} | wal.anchors(view, keep.daily)
-    return in_use.union(*(kept(keep, timezone, sample) for sample in series))
+    return in_use.union(*(kept(keep, timezone, backups) for backups in series))
 
 
 def _has_state(backup: Backup) -> bool:

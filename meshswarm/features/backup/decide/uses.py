@@ -73,7 +73,7 @@ def plan_swaps(view: View, choice: Choice, into: str | None = None) -> list[Rest
         assert group[0].node_id is not None, "shared data is never restored"
         given = {data.name: pairs.get(data, [data]) for data in group}
         data = [data for some in given.values() for data in some]
-        if choice.copy is None and all(other.is_excluded for other in data):
+        if choice.copy is None and all(item.is_excluded for item in data):
             continue
         if row := _restore(
             view, choice.copy_for(view, data), group, group[0].node_id, given, paths
@@ -265,7 +265,7 @@ def _place(view: View, data: Data) -> str:
 
 
 def _names(data: Sequence[Data]) -> str:
-    return listed(sorted({other.name for other in data}), most=5)
+    return listed(sorted({item.name for item in data}), most=5)
 
 
 def with_paths(view: View, choice: Choice) -> tuple[Sequence[Data], Paths]:
@@ -362,7 +362,7 @@ def _slot_of(view: View, choice: Choice) -> str:
 
 
 def _opening(view: View, choice: Choice, copy: Copy, data: Sequence[Data], paths: Paths) -> Restore:
-    given = {other.name: [evolve(other, is_excluded=False)] for other in data}
+    given = {item.name: [evolve(item, is_excluded=False)] for item in data}
     row = _restore(view, copy, data, _node_for(view, choice, copy, data), given, paths)
     if row is None:
         raise _lacks(choice)
@@ -376,7 +376,7 @@ def _node_for(view: View, choice: Choice, copy: Copy, data: Sequence[Data]) -> N
     """Return the node that stages a copy. Prefer the copy's node, then the live data's node."""
     nodes = (view.nodes[node_id] for node_id in image_nodes(view))
     able = [x.id for x in nodes if x.availability is Availability.ACTIVE and not x.is_unhealthy]
-    best = [copy.origin and copy.origin.node_id, *(other.node_id for other in data), *able]
+    best = [copy.origin and copy.origin.node_id, *(item.node_id for item in data), *able]
     for node_id in [choice.node.id] if choice.node else best:
         if node_id is not None and node_id in able:
             return node_id

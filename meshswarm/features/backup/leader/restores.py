@@ -377,6 +377,6 @@ async def remove_files(session: Session, row: Restore) -> None:
     """Remove the configs and secrets that were stored for the restore's trial."""
     view = session.view
     for rows, removal in ((view.configs, RemoveConfig), (view.secrets, RemoveSecret)):
-        own = [other for other in rows if other.startswith(trial_files(row))]
-        for name in (address for address in own if rows[address].labels.get(TRIAL) == row.id):
+        own = [name for name in rows if name.startswith(trial_files(row))]
+        for name in (key for key in own if rows[key].labels.get(TRIAL) == row.id):
             await session.propose(removal(name=name))

@@ -111,7 +111,7 @@ def copied_by(text: str) -> list[str]:
 def _words(rest: str) -> list[str]:
     with suppress(ValueError):  # not the JSON form
         if rest.startswith("["):
-            return [str(load) for load in json.loads(rest)]
+            return [str(word) for word in json.loads(rest)]
     return rest.split()
 
 

@@ -299,7 +299,7 @@ class EngineStorage(EngineConnection):
         """Return the images with their ids and names only, the newest first."""
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
             found = client.images()
-        return [Item(kind=ItemKind.IMAGE, id=path["Id"], names=_names(path)) for path in found]
+        return [Item(kind=ItemKind.IMAGE, id=image["Id"], names=_names(image)) for image in found]
 
     def images(self, only: str = "") -> list[Item]:
         """Return the images, or only the one with this id, without sizes."""
@@ -312,18 +312,18 @@ class EngineStorage(EngineConnection):
         return [
             Item(
                 kind=ItemKind.IMAGE,
-                id=path["Id"],
-                names=_names(path),
-                holders=holders.get(path["Id"], ()),
+                id=image["Id"],
+                names=_names(image),
+                holders=holders.get(image["Id"], ()),
                 # The containerd store gives digests to images that never saw a registry, too.
                 is_pulled=bool(
-                    (path.get("Identity") or {}).get("Pull")
+                    (image.get("Identity") or {}).get("Pull")
                     if has_containerd
-                    else path.get("RepoDigests")
+                    else image.get("RepoDigests")
                 ),
             )
-            for path in found
-            if HELPER_LABEL not in ((path.get("Config") or {}).get("Labels") or {})
+            for image in found
+            if HELPER_LABEL not in ((image.get("Config") or {}).get("Labels") or {})
         ]
 
     def volumes(self, only: str = "") -> list[Item]:
@@ -334,18 +334,18 @@ class EngineStorage(EngineConnection):
         return [
             Item(
                 kind=ItemKind.VOLUME,
-                id=path["Name"],
-                holders=holders.get(path["Name"], ()),
-                is_own=self._is_own(path),
-                project=(path.get("Labels") or {}).get(f"{COMPOSE}.project", ""),
-                is_local=folders.is_plain(path) or bool(folders.in_group(path)),
-                slot=_slot_of(path.get("Labels") or {}),
-                driver=path["Driver"],
-                path=str(folders.in_group(path) or path.get("Mountpoint", "")),
-                created_at_ms=instant_ms(path.get("CreatedAt", "")) or 0,
+                id=volume["Name"],
+                holders=holders.get(volume["Name"], ()),
+                is_own=self._is_own(volume),
+                project=(volume.get("Labels") or {}).get(f"{COMPOSE}.project", ""),
+                is_local=folders.is_plain(volume) or bool(folders.in_group(volume)),
+                slot=_slot_of(volume.get("Labels") or {}),
+                driver=volume["Driver"],
+                path=str(folders.in_group(volume) or volume.get("Mountpoint", "")),
+                created_at_ms=instant_ms(volume.get("CreatedAt", "")) or 0,
             )
-            for path in found
-            if only in ("", path["Name"])
+            for volume in found
+            if only in ("", volume["Name"])
         ]
 
     def remove(self, item: Item) -> None:

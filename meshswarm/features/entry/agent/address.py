@@ -236,7 +236,7 @@ def relay_rules(routes: Routes, node_id: NodeId) -> str:
         None,
     )
     hosts = {x.node_id for x in routes.tasks.values() if entry and x.service_id == entry.id}
-    wires = (routes.nodes[other].wire for other in sorted(hosts & leaving))
+    wires = (routes.nodes[node_id].wire for node_id in sorted(hosts & leaving))
     copies = " ".join(f"dup to {IPv4Address(wire.address)}" for wire in wires if wire.is_usable)
     if entry is None or not entry.ports or not copies:
         return ""

@@ -205,9 +205,11 @@ def _place(task: TaskEndpoint, port: int, entry: TaskEndpoint, routes: Routes) -
     node, host_port = routes.nodes.get(task.node_id), task.host_ports.get(f"{port}/tcp")
     if not host_port:
         inside = (
-            other for other in task.ports if other.inside == f"{port}/tcp" and not other.host_ip
+            mapping
+            for mapping in task.ports
+            if mapping.inside == f"{port}/tcp" and not mapping.host_ip
         )
-        host_port = next((other.published for other in inside), 0)
+        host_port = next((mapping.published for mapping in inside), 0)
     return f"{node.wire.address}:{host_port}" if node and node.wire.address and host_port else None
 
 

@@ -119,7 +119,7 @@ def _found(node: Node, settings: EntrySettings) -> list[str]:
     addresses may be those of bridges, and a cloud's floating address is on every host."""
     more = (str(ip_interface(interface).ip) for interface in interfaces_of(node))
     found = (node.description.wire.address, *(address for address in more if not _kind(address)[1]))
-    return [path for path in found if path and path != settings.address]
+    return [address for address in found if address and address != settings.address]
 
 
 def _kind(address: str) -> tuple[int, bool]:
@@ -168,7 +168,7 @@ def judged(name: str, records: Records, goal: DnsGoal, former: Collection[str]) 
     owner = owner_of(last, records)
     sets = [values for kind in ("A", "AAAA") if (values := records.get(owner, {}).get(kind))]
     present = tuple(sorted(value for values in sets for value in values))
-    foreign = [config for config in present if config not in goal.own and config not in former]
+    foreign = [address for address in present if address not in goal.own and address not in former]
     exchanges = (value for kinds in records.values() for value in kinds.get("MX", ()))
     delegated = delegation_of(last, records, goal.dns.zone_of(last))
     obstacles = {
@@ -187,7 +187,9 @@ def judged(name: str, records: Records, goal: DnsGoal, former: Collection[str]) 
     if not obstacle:
         wanted = tuple(sorted(x for values in sets for x in _wanted(values, goal.targets)))
         lone = (
-            label for label in wanted if not _candidates((label,), goal.targets).keys() - {label}
+            address
+            for address in wanted
+            if not _candidates((address,), goal.targets).keys() - {address}
         )
         obstacle = next((f"no other node can replace {address}" for address in lone), "")
     if not obstacle and owner != last and CHALLENGE + last in records:

@@ -115,7 +115,9 @@ def alone(address: str) -> str:
 
 def devices_for(duty: Duty, devices: Mapping[str, str]) -> tuple[str, str]:
     """Return the devices for VRRP and for the address. Raises `ValueError`."""
-    own = next((device for device in devices if device.startswith(f"{duty.source}/")), None)
+    own = next(
+        (interface for interface in devices if interface.startswith(f"{duty.source}/")), None
+    )
     shared = interface_for(duty.address, devices)
     if own is None or shared is None:
         raise ValueError(f"no device is in the network of {duty.address if own else duty.source}")

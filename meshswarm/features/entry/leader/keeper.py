@@ -134,7 +134,7 @@ class CertificateKeeper:
     async def _read_own(self, view: View, name: str, routers: Mapping[str, Router]) -> None:
         """Copy a certificate from its secrets if they have changed. A bad one replaces nothing."""
         names, row = routers[name].secrets, view.certificates.get(name) or Certificate(name=name)
-        secrets = [view.secrets[other] for other in names if other in view.secrets]
+        secrets = [view.secrets[secret] for secret in names if secret in view.secrets]
         others = names_of_others(routers, view.certificates, names)
         period = self._now_ms() // 300_000 if row.error else 0  # it may have become valid
         source = digest_id(
@@ -144,7 +144,7 @@ class CertificateKeeper:
             return
         row = evolve(row, source=source, error="", failures=0, next_try_ms=0)
         try:
-            chain, key = (self._encryption.opened(_secret(view, other)) for other in names)
+            chain, key = (self._encryption.opened(_secret(view, secret)) for secret in names)
             own = await asyncio.to_thread(checked_certificate, chain, key, name, others)
         except Invalid as error:
             row = evolve(row, error=error.message[: orders.MAX_ERROR])

@@ -178,8 +178,9 @@ class Promises:
             key = row.id, row.epoch, standby
             self._answered_ms[key] = max(answer.asked_ms, self._answered_ms.get(key, 0))
             each = [
-                self._answered_ms.get((row.id, row.epoch, other.node_id)) for other in row.standbys
+                self._answered_ms.get((row.id, row.epoch, standby.node_id))
+                for standby in row.standbys
             ]
             if None not in each:
-                renewed_ms = min(address for address in each if address is not None)
+                renewed_ms = min(at_ms for at_ms in each if at_ms is not None)
                 self.renewed_ms[row.id] = max(renewed_ms, self.renewed_ms.get(row.id, 0))

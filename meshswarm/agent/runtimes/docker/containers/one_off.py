@@ -61,7 +61,9 @@ class OneOffs:
             originals = {address: joined[network]["IPAddress"] for network, address in own.items()}
             if board and originals:
                 await stack.enter_async_context(board.sharing_names(originals))
-            endpoints = {key: {"IPAMConfig": {"IPv4Address": sizes}} for key, sizes in own.items()}
+            endpoints = {
+                key: {"IPAMConfig": {"IPv4Address": address}} for key, address in own.items()
+            }
             if (first := config["HostConfig"]["NetworkMode"]) in endpoints:
                 config["NetworkingConfig"] = {"EndpointsConfig": {first: endpoints[first]}}
             self._open.add(name)

@@ -11,11 +11,11 @@ Plain = Any
 def _devices(found: list[dict[str, str]]) -> list[dict[str, str]]:
     return [
         {
-            "PathOnHost": path["source"],
-            "PathInContainer": path["target"],
-            "CgroupPermissions": path["permissions"],
+            "PathOnHost": device["source"],
+            "PathInContainer": device["target"],
+            "CgroupPermissions": device["permissions"],
         }
-        for path in found
+        for device in found
     ]
 
 
@@ -28,13 +28,13 @@ def _ulimits(found: dict[str, dict[str, int]]) -> list[dict[str, Plain]]:
 
 def _security(found: list[str]) -> dict[str, Plain]:
     """Return the security options. The engine has separate fields for `systempaths=unconfined`."""
-    rest = [path for path in found if path != "systempaths=unconfined"]
+    rest = [option for option in found if option != "systempaths=unconfined"]
     made: dict[str, Plain] = {"SecurityOpt": rest}
     return made if rest == found else made | {"MaskedPaths": [], "ReadonlyPaths": []}
 
 
 def _tmpfs(found: list[str]) -> dict[str, str]:
-    return {path: options for path, _, options in (path.partition(":") for path in found)}
+    return {path: options for path, _, options in (mount.partition(":") for mount in found)}
 
 
 def _log_config(found: dict[str, Plain]) -> dict[str, Plain]:
@@ -44,13 +44,13 @@ def _log_config(found: dict[str, Plain]) -> dict[str, Plain]:
 def _gpus(found: list[dict[str, Plain]]) -> list[dict[str, Plain]]:
     return [
         {
-            "Driver": path.get("driver", ""),
-            "Count": path["count"],
-            "DeviceIDs": path.get("device_ids"),
-            "Capabilities": [list(dict.fromkeys([*path.get("capabilities", ()), "gpu"]))],
-            "Options": path.get("options", {}),
+            "Driver": device.get("driver", ""),
+            "Count": device["count"],
+            "DeviceIDs": device.get("device_ids"),
+            "Capabilities": [list(dict.fromkeys([*device.get("capabilities", ()), "gpu"]))],
+            "Options": device.get("options", {}),
         }
-        for path in found
+        for device in found
     ]
 
 

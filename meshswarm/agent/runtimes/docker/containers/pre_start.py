@@ -256,7 +256,7 @@ class PreStart:
         """Return the task's `pre_start` containers by their numbers."""
         wanted = _filter_of(self._ours | {TASK_LABEL: task_id})
         found = await self._looks.run(self._engine.containers, wanted)
-        return {int(path["Labels"][NUMBER_LABEL]): path for path in found}
+        return {int(container["Labels"][NUMBER_LABEL]): container for container in found}
 
 
 def _filter_of(labels: Mapping[str, str]) -> dict[str, list[str]]:

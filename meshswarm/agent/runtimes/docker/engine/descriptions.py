@@ -167,7 +167,7 @@ def _has_unnamed_volumes(container: Mapping[str, Any]) -> bool:
     engine."""
     asked = container.get("HostConfig", {}).get("Mounts") or ()
     labels = ((mount.get("VolumeOptions") or {}).get("Labels") or {} for mount in asked)
-    if any(VOLUME_LABEL in label for label in labels):
+    if any(VOLUME_LABEL in of_mount for of_mount in labels):
         return True
     mounted = container.get("Mounts") or ()
     return any(mount["Type"] == "volume" and NAMELESS.fullmatch(mount["Name"]) for mount in mounted)

@@ -251,7 +251,11 @@ class Volumes:
         filters = {"label": [f"{docker_labels.COMPOSE}.{label}" for label in wanted]}
         found = await self._looks.run(self._engine.containers, filters)
         # A task has these labels too if Compose has built its image.
-        return [path for path in found if f"{container_spec.PREFIX}cluster" not in path["Labels"]]
+        return [
+            container
+            for container in found
+            if f"{container_spec.PREFIX}cluster" not in container["Labels"]
+        ]
 
     async def _adopt(self, task: Task, labels: Mapping[str, str]) -> None:
         """Give a new slot the unnamed volumes of its stopped container of Compose."""

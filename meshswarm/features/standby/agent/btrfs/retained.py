@@ -46,7 +46,7 @@ def _described(path: Path) -> RetainedData | None:
         id=parts[0],
         group_id=parts[1],
         epoch=int(parts[3]),
-        volumes=tuple(sorted(other.name for other in (path / "volumes").glob("*"))),
+        volumes=tuple(sorted(volume.name for volume in (path / "volumes").glob("*"))),
         at_ms=int(parts[4]),
         snapshot_label=(path / LABEL_FILE).read_text() if parts[2] else None,
     )

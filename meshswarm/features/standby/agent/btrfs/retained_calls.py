@@ -69,7 +69,7 @@ class RetainedCalls:
         for pool in self._pools:
             async with pool.used():
                 found += await asyncio.to_thread(retained_in, pool.root / "asides")
-        found.sort(key=lambda replaced: -replaced.at_ms)
+        found.sort(key=lambda retained: -retained.at_ms)
         return Reply(codec.unstructure(found[:MAX_LISTED], list[RetainedData]))
 
     async def _snapshot_sizes(self, request: Request) -> Reply:

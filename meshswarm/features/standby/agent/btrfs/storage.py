@@ -141,7 +141,7 @@ class Storage:
         except ChildProcessError:  # it has found no signature
             found = set()
         self.is_on_device = {"TYPE=btrfs", f"LABEL={self._label}"} <= found
-        self._is_blank = is_zero and not any("TYPE=" in path for path in found)
+        self._is_blank = is_zero and not any("TYPE=" in word for word in found)
         if not (self.is_on_device or self._is_blank):
             raise Conflict(
                 f"the volume_pool_device {self._device} is not blank, so it is left alone: name "

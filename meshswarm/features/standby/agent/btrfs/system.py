@@ -160,7 +160,7 @@ def _counters(path: Path, *names: str) -> list[int]:
     with opened(path) as descriptor:
         answer = fcntl.ioctl(descriptor, _FS_INFO, bytes(_FILE_SYSTEM_INFO.size))
     name = uuid.UUID(bytes=_FILE_SYSTEM_INFO.unpack(answer)[0])
-    return [int(Path(f"/sys/fs/btrfs/{name}/allocation", other).read_text()) for other in names]
+    return [int(Path(f"/sys/fs/btrfs/{name}/allocation", file).read_text()) for file in names]
 
 
 def data_chunks(path: Path) -> tuple[int, int]:
