@@ -1,7 +1,9 @@
-"""Read the Docker command line's settings on this host: registry logins and proxies.
+"""Read Docker's settings on this host: registry logins, proxies and the engine's address.
 
 The file (`~/.docker/config.json`, or in DOCKER_CONFIG) is read each time: logins change while an
 agent runs, some every 12 hours.
+
+Docker's SDK is imported lazily, because many commands need only the address.
 """
 
 import base64
@@ -12,8 +14,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from attrs import evolve, field, frozen
-from docker import auth, errors
-from docker.utils.config import load_general_config
+lazy from docker import auth, errors
+lazy from docker.utils.config import load_general_config
 
 from meshswarm.errors import Invalid
 from meshswarm.model.registry import HUB, Credentials
@@ -27,7 +29,8 @@ _PROXIES = {
 }
 """The file's keys, and the variables that Compose derives from them."""
 
-_UNREADABLE = (errors.DockerException, ValueError, TypeError, AttributeError)
+_DAMAGED = (ValueError, TypeError, AttributeError)
+"""The errors that the SDK lets through when the file is damaged."""
 
 
 @frozen
@@ -90,7 +93,7 @@ def credentials_for(host: str) -> Credentials | None:
         if helper := _missing_helper(config, host):
             raise errors.DockerException(f"{helper} is not installed")
         found = config.resolve_authconfig(host)
-    except _UNREADABLE as error:
+    except (errors.DockerException, *_DAMAGED) as error:
         # Other errors may quote the file.
         why = error if isinstance(error, errors.DockerException) else "its file is damaged"
         message = f"cannot read this host's login for {host}: {why}"
@@ -108,7 +111,7 @@ def has_login(host: str) -> bool:
     """Return whether the file names the registry. No helper runs, since it may ask the user."""
     try:
         config = auth.load_config()
-    except _UNREADABLE:
+    except (errors.DockerException, *_DAMAGED):
         return False
     return host in map(auth.resolve_index_name, (*config.auths, *config.cred_helpers))
 
@@ -118,7 +121,7 @@ def login_for(repository: str) -> Login:
     registry, _ = auth.resolve_repository_name(repository)
     try:
         return _login_for(registry)
-    except _UNREADABLE as error:
+    except (errors.DockerException, *_DAMAGED) as error:
         return Login(problem=f"its login could not be read: {error.__cause__ or error}")
 
 
@@ -151,8 +154,7 @@ def proxies_for(host: str) -> dict[str, str]:
     return named | {name.lower(): text for name, text in named.items()}
 
 
-# --- address --------------------------------------------------------------------------------------
-# Find the address of an engine, for modules that must not load Docker's SDK.
+# --- the engine's address -------------------------------------------------------------------------
 
 USUAL_SOCKET = "unix:///var/run/docker.sock"
 
