@@ -13,7 +13,6 @@ import httpx2
 import pytest
 
 from meshswarm.api import connections, tls
-from meshswarm.api import connections as parsing
 from meshswarm.cluster.clients.http_access import Authority, new_key, private_pem, public_pem
 from tests.support.http_api import free_address, on_socket, serving
 from tests.support.managers import OPS_PEER, Managers, idle_service, managers
@@ -159,7 +158,7 @@ async def test_other_hosts_must_use_tls(tmp_path, monkeypatch):
 
 
 async def test_input_of_many_small_parts_is_parsed_in_portions(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(parsing, "PORTION_S", 0.0)  # one event in each turn
+    monkeypatch.setattr(connections, "PORTION_S", 0.0)  # one event in each turn
     post = b"POST /healthz HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n"
     last = HEALTH[:-2] + b"connection: close\r\n\r\n"
     address = free_address()

@@ -11,7 +11,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from meshswarm.actions import clients as credential_calls
+from meshswarm.actions import clients
 from meshswarm.api import app
 from meshswarm.api.access import caller_of
 from meshswarm.api.forwarding import Forwarder, listening
@@ -73,7 +73,7 @@ async def test_a_tunnel_serves_only_its_client_and_moves_to_another_manager(tmp_
             viewer_of(cluster) as client,
             forwarded(client, reported) as http,
         ):
-            link = await credential_calls.new_link(client)
+            link = await clients.new_link(client)
             async with serving(second):
                 assert 401 == (await http.get("/ui/echo")).status_code
                 boss = await new_client(second, "boss")
@@ -88,7 +88,7 @@ async def test_a_tunnel_serves_only_its_client_and_moves_to_another_manager(tmp_
             assert "anna view" == (await http.get("/ui/echo")).text
             assert [f"the dashboard comes from {name}" for name in ("n2", "n3")] == reported
             await third.read()
-            await credential_calls.end(client, client.member_id, [credential_calls.id_of(link)])
+            await clients.end(client, client.member_id, [clients.id_of(link)])
             await third.read()
             assert 401 == (await http.get("/ui/echo")).status_code
 
@@ -135,7 +135,7 @@ async def test_an_open_page_says_that_its_client_was_revoked(tmp_path, chromium)
         forwarded(client, []) as http,
         browsing(chromium, str(http.base_url)) as page,
     ):
-        await page.goto(f"/login/{await credential_calls.new_link(client)}")
+        await page.goto(f"/login/{await clients.new_link(client)}")
         await page.wait_for_url("/ui/")
         await cluster.members[0].propose(RemoveMember(member_id=client.member_id))
         await page.get_by_role("heading", name="You have no access to this cluster").wait_for()
@@ -174,23 +174,23 @@ async def test_a_logout_tells_what_it_ended_though_its_first_answer_is_lost(
 
     monkeypatch.setattr(Link, "call", losing)
     async with managers(tmp_path, count=1) as cluster, viewer_of(cluster) as client:
-        link_id = credential_calls.id_of(await credential_calls.new_link(client))
-        ended = await credential_calls.end(client, client.member_id, [link_id] if is_named else [])
+        link_id = clients.id_of(await clients.new_link(client))
+        ended = await clients.end(client, client.member_id, [link_id] if is_named else [])
         assert ([(link_id, "ended")], 1) == (ended, len(lost))
         with pytest.raises(NotFound, match="anna has no credential"):
-            await credential_calls.end(client, client.member_id, [link_id])
+            await clients.end(client, client.member_id, [link_id])
 
 
 async def test_only_admins_change_the_credentials_of_others(tmp_path):
     async with managers(tmp_path, count=1) as cluster, viewer_of(cluster) as client:
         boss = await new_client(cluster.members[0], "boss")
         with pytest.raises(Denied, match="another client needs the role admin"):
-            await credential_calls.new_token(client, boss.id, None)
+            await clients.new_token(client, boss.id, None)
         with pytest.raises(Denied, match="another client needs the role admin"):
-            await credential_calls.new_certificate(client, boss.id, "boss", None)
+            await clients.new_certificate(client, boss.id, "boss", None)
         with pytest.raises(Denied, match="another client needs the role admin"):
-            await credential_calls.end(client, boss.id, ())
-        await credential_calls.new_token(client, client.member_id, None)
+            await clients.end(client, boss.id, ())
+        await clients.new_token(client, client.member_id, None)
         assert not (await client.read()).credentials, "only admins list them"
         rows = (await cluster.members[0].read()).credentials.values()
         assert [client.member_id] == [row.member_id for row in rows]

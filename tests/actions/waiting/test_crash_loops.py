@@ -10,7 +10,7 @@ from attrs import evolve
 
 from meshswarm.actions.events import Event, ignore
 from meshswarm.actions.stacks.waiting_tasks import try_again, waiting
-from meshswarm.actions.waiting import wait as log_clock
+from meshswarm.actions.waiting import wait
 from meshswarm.actions.waiting.slots import READY_MS, WaitGoal, crash_loops, progress
 from meshswarm.answers import TaskLines
 from meshswarm.cli.main import main
@@ -223,7 +223,7 @@ async def test_a_wait_fails_with_the_clients_own_error() -> None:
         raise Unavailable("no manager could answer")
 
     async def follow() -> None:
-        async with log_clock.latest_of(views()) as latest:
+        async with wait.latest_of(views()) as latest:
             while True:
                 await latest.next()
 
@@ -235,7 +235,7 @@ def test_a_wait_ends_though_the_cluster_has_nothing_new_to_tell(
     client: FakeClient, compose: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A task that runs has done so for long enough some time later."""
-    monkeypatch.setattr(log_clock, "AGAIN_S", 0.01)
+    monkeypatch.setattr(wait, "AGAIN_S", 0.01)
     Path(compose).write_text(
         "services: {db: {x-meshswarm: {runtime: process}, command: [serve],"
         " deploy: {update_config: {monitor: 100ms}}}}"
