@@ -2,8 +2,7 @@
 
 from attrs import evolve, frozen
 
-from meshswarm.control.scheduling.filters import Filter, has_cpus, has_memory
-from meshswarm.control.scheduling.fit import fits
+from meshswarm.control.scheduling.fit import CAPACITY, fits
 from meshswarm.control.scheduling.loads import UNOCCUPIED
 from meshswarm.control.scheduling.units import Unit
 from meshswarm.control.services.crash_loops import History, history_of
@@ -11,6 +10,7 @@ from meshswarm.control.services.dependencies import unmet
 from meshswarm.control.services.slots import Slot
 from meshswarm.formats.wording import size
 from meshswarm.model.node import Node, NodeState
+from meshswarm.model.resources import Resources
 from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.task import Health, Reason, Task, TaskState
 from meshswarm.reports.explain.slots import (
@@ -142,15 +142,18 @@ def _on_silent_node(replica: Replica, node: Node) -> Replica:
 
 def _too_large(view: View, spec: TaskSpec) -> str:
     """Return what the task reserves beyond the size of every node; "" if nothing."""
-    wanted, unit, nodes = spec.reservations, Unit(tasks=(("", spec),)), list(view.servers())
+    wanted, nodes = spec.reservations, list(view.servers())
     sizes = [node.description.resources for node in nodes]
 
-    def refuse_all(check: Filter) -> bool:
-        return not any(fits(unit, node, UNOCCUPIED, [check]) for node in nodes)
+    def fits_nowhere(reserved: Resources) -> bool:
+        unit = Unit(tasks=(("", TaskSpec(reservations=reserved)),))
+        return not any(fits(unit, node, UNOCCUPIED, CAPACITY) for node in nodes)
 
-    if (most := max((has.memory_bytes for has in sizes), default=0)) and refuse_all(has_memory):
+    most = max((has.memory_bytes for has in sizes), default=0)
+    if most and fits_nowhere(Resources(memory_bytes=wanted.memory_bytes)):
         return f"it needs {size(wanted.memory_bytes)} of memory; the largest node has {size(most)}"
-    if (most := max((has.nano_cpus for has in sizes), default=0)) and refuse_all(has_cpus):
+    most = max((has.nano_cpus for has in sizes), default=0)
+    if most and fits_nowhere(Resources(nano_cpus=wanted.nano_cpus)):
         return f"it needs {wanted.nano_cpus / 1e9:g} cores; the largest node has {most / 1e9:g}"
     return ""
 
