@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import nullcontext
 from typing import Any
 
-from meshswarm.agent import statuses
+from meshswarm.agent import last_line
 from meshswarm.agent.fence.renewals import Renewals
 from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.network.traffic import Traffic
@@ -170,7 +170,7 @@ class StepRunner:
     async def last_line(self, record: TaskRecord) -> str:
         """Return the last line that the task wrote, or "" if it cannot be read."""
         runtime = self._runtimes.get(kind) if (kind := kind_of(record)) else None
-        return "" if runtime is None else await statuses.last_line(runtime, record.task_id)
+        return "" if runtime is None else await last_line.last_line(runtime, record.task_id)
 
 
 async def _until_listening(runtime: Runtime, record: TaskRecord) -> None:

@@ -1,23 +1,12 @@
-"""Compute the status that an agent reports of a task, from its record.
-
-The functions are pure, except for `last_line`, which reads the output of an ended task.
-"""
-
-import asyncio
-import logging
-import re
+"""Compute the status that an agent reports of a task, from its record. Pure functions."""
 
 from attrs import evolve
 
 from meshswarm.agent.probes.verdicts import listening
-from meshswarm.agent.runtimes.interface import LogLine, Runtime, RuntimeFailure, Stream
 from meshswarm.agent.task_record import Exit, Held, TaskRecord
 from meshswarm.formats.wording import plain_line
-from meshswarm.ids import TaskId
 from meshswarm.model.task import Health, Reason, TaskState, TaskStatus
 from meshswarm.store.lookups.ports import open_ports
-
-log = logging.getLogger(__name__)
 
 MAX_MESSAGE = 1_000
 """How many characters a status message has at most; a longer one is cut."""
@@ -240,60 +229,3 @@ def verdict(record: TaskRecord, held: Held) -> tuple[Health, str]:
         return Health.NOT_READY, probed.readiness.message
     known = (held.health, probed.readiness.health, probed.liveness.health)
     return Health.STARTING if Health.STARTING in known else Health.HEALTHY, ""
-
-
-# --- the last line of a task's output, which may say why it failed --------------------------------
-
-MAX_CHARACTERS = 200
-"""A status quotes at most this many characters of the line."""
-
-TAIL = 5
-"""How many lines of each stream are searched for one that is not blank."""
-
-DEADLINE_S = 2.0
-"""After this time the status is reported without the line."""
-
-STDERR_AHEAD_MS = 50
-"""A line of stdout counts as the last one only if it is newer than stderr's by this time."""
-
-_QUOTED_WITH = (Reason.EXITED, Reason.SIGNALLED, Reason.OUT_OF_MEMORY)
-_ESCAPES = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)?|[@-Z\\^_])")
-"""Sequences that colour text or move a terminal's cursor (ECMA-48)."""
-
-
-def is_missing(record: TaskRecord, status: TaskStatus) -> bool:
-    """Return whether the log must be read before this status is reported."""
-    return (
-        status.state is TaskState.FAILED
-        and status.reason in _QUOTED_WITH
-        and record.last_line is None
-    )
-
-
-async def last_line(runtime: Runtime, task_id: TaskId) -> str:
-    """Return the task's last line of output, or "" if there is none or the log cannot be read."""
-    newest: dict[Stream, LogLine] = {}
-    try:
-        async with asyncio.timeout(DEADLINE_S):
-            async for group in runtime.logs(task_id, follow=False, tail=TAIL, since_ms=0):
-                newest |= {line.stream: line for line in group if line.text.strip()}
-    except RuntimeFailure as failure:
-        log.info("task=%s its last line cannot be read: %s", task_id, failure.message)
-    except TimeoutError:
-        log.info("task=%s its last line cannot be read within %g s", task_id, DEADLINE_S)
-    last = max(newest.values(), key=_written_at, default=None)
-    return "" if last is None else quotable(last.text)
-
-
-def _written_at(line: LogLine) -> int:
-    """Return when the line was written. Lines on stderr count as a little newer.
-
-    Errors are usually on stderr, and the times of the two streams are not exact.
-    """
-    return (line.at_ms or 0) + (STDERR_AHEAD_MS if line.stream == "stderr" else 0)
-
-
-def quotable(text: str) -> str:
-    """Return the text as one short printable line, without terminal control sequences."""
-    plain = "".join(c if c.isprintable() else " " for c in _ESCAPES.sub("", text)).strip()
-    return plain if len(plain) <= MAX_CHARACTERS else f"{plain[: MAX_CHARACTERS - 3]}..."

@@ -16,7 +16,7 @@ from functools import partial
 
 from attrs import Factory, define, evolve
 
-from meshswarm.agent import plan, records_by_slot, statuses
+from meshswarm.agent import last_line, plan, records_by_slot, statuses
 from meshswarm.agent.carry_out import StepRunner, kind_of
 from meshswarm.agent.fence.renewals import Renewals
 from meshswarm.agent.files.file_store import FileStore
@@ -395,7 +395,7 @@ class Supervisor:
                     self._slots.drop(task_id)
                     self._changed.set()
                     return
-                case Report(status=status) if statuses.is_missing(record, status):
+                case Report(status=status) if last_line.is_missing(record, status):
                     line = await self.performer.last_line(record)
                     if (now := self._records.get(task_id)) is not None:
                         self._put(evolve(now, last_line=line))

@@ -87,7 +87,7 @@ class Patience:
     """Called with the reason, once for each request that has waited for half of the limit."""
 
 
-PATIENCE = Patience()
+PATIENCE: Patience = Patience()
 
 
 class Attempts:

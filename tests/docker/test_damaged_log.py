@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import docker
 import pytest
 
+from meshswarm.agent.last_line import last_line
 from meshswarm.agent.serving.requests import serve_logs
-from meshswarm.agent.statuses import last_line
 from tests.agent.ground import T1, ended
 from tests.docker.ground import started
 

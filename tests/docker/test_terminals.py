@@ -2,9 +2,9 @@
 
 import pytest
 
+from meshswarm.agent.last_line import last_line
 from meshswarm.agent.runtimes.docker.engine.streams import terminal_frames
 from meshswarm.agent.runtimes.interface import LogLine
-from meshswarm.agent.statuses import last_line
 from tests.agent.ground import SLEEP, T1, ended
 from tests.docker.ground import DockerGround, started
 

@@ -7,9 +7,9 @@ import pytest
 
 PROGRAM = """
 import logging, pathlib, sys
-from meshswarm.formats import log_file
-log_file.MAX_BYTES = 1_000
-logging.basicConfig(handlers=[log_file.stderr_handler(pathlib.Path(sys.argv[1]))])
+from meshswarm.formats import durable_file
+durable_file.MAX_BYTES = 1_000
+logging.basicConfig(handlers=[durable_file.stderr_handler(pathlib.Path(sys.argv[1]))])
 for number in range(500):
     logging.warning("line %d", number)
 sys.exit("the last words")

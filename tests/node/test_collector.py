@@ -5,15 +5,15 @@ import sys
 
 DAYS = """
 import asyncio, gc, sys, weakref
-from meshswarm.node import collector
+from meshswarm.node import lifecycle
 
 class Cycle:
     def __init__(self, size):
         self.me, self.items = self, [object() for _ in range(size)]
 
 async def main():
-    collector.THAW_S = 0
-    part = asyncio.create_task(collector.collect_frozen())
+    lifecycle.THAW_S = 0
+    part = asyncio.create_task(lifecycle.collect_frozen())
     await asyncio.sleep(0)
     for size in (10, sys.getallocatedblocks()):
         gc.disable()

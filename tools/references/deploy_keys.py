@@ -1,6 +1,7 @@
 """The JSON keys that `deploy` prints, and their meanings."""
 
-from meshswarm.actions.stacks.report import Address, DeployOutcome
+from meshswarm.actions.stacks.addresses import Address
+from meshswarm.actions.stacks.report import DeployOutcome
 from meshswarm.actions.stacks.spec_changes import SpecChange
 from meshswarm.cli.stacks import ending
 from tools.references.source import fields_of, keys_of

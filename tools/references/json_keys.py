@@ -5,8 +5,8 @@ from enum import Enum
 
 from attrs import frozen
 
-from meshswarm.actions.stacks.changes import Difference
 from meshswarm.actions.stacks.dry_run import PlannedService, PlannedTask, StackPlan
+from meshswarm.actions.stacks.revision_changes import Difference
 from meshswarm.actions.stacks.spec_changes import SpecChange
 from meshswarm.answers import ManagerMetrics, ManagerStatus, PeerProgress
 from meshswarm.cli import clients, jobs, logs, networks, volume_transfers

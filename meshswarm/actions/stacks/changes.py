@@ -1,23 +1,21 @@
-"""Describe what a deploy changes in a stack, and how two revisions differ. Pure."""
+"""Describe what a deploy changes in a stack, before or during the deploy. Pure."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from attrs import evolve, frozen
+from attrs import evolve
 
 from meshswarm.actions.checks.network_specs import fitted_stack
 from meshswarm.actions.checks.routes import with_entry
 from meshswarm.actions.stacks.folder_volumes import with_kept_folders
-from meshswarm.actions.stacks.spec_changes import SpecChange, changes_of
+from meshswarm.actions.stacks.spec_changes import changes_of
 from meshswarm.compose.load import Loaded
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.entry.services import tls_secrets
 from meshswarm.errors import Conflict
 from meshswarm.ids import Version
 from meshswarm.model.file import PATH_LABEL, FileKind, FileUse, pin_key
-from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.stack_revision import StackRevision
 from meshswarm.model.task import TaskState
 from meshswarm.store.handlers import autoscale
 from meshswarm.store.handlers.jobs import jobs_of
@@ -174,61 +172,3 @@ def removed_by(
 
 def _listed(names: set[str]) -> str:
     return ", ".join(sorted(names))
-
-
-# --- the differences between two revisions --------------------------------------------------------
-
-
-@frozen(kw_only=True)
-class Difference:
-    """A service, job, config or secret that differs. Its attributes are the keys of `-o json`."""
-
-    kind: str
-    name: str
-    verb: str
-    """added, removed or changed."""
-    changes: tuple[SpecChange, ...] = ()
-
-
-Part = ServiceSpec | JobSpec | frozenset[bytes]
-"""A spec, or the digests of the contents of a config or secret."""
-
-
-def differences(old: StackRevision, new: StackRevision) -> list[Difference]:
-    """Return what differs. Neither the contents of files nor the values of variables are shown."""
-    files = (*old.files, *new.files)
-    paths = {file.name: file.labels[PATH_LABEL] for file in files if PATH_LABEL in file.labels}
-    before, after = _parts(old), _parts(new)
-    found: list[Difference] = []
-    for kind, name in {**before, **after}:
-        was, now = before.get((kind, name)), after.get((kind, name))
-        if was != now:
-            verb = "added" if was is None else "removed" if now is None else "changed"
-            changes = tuple(_changes(was, now, paths))
-            shown = paths.get(name, name) if kind == "config" else name
-            found.append(Difference(kind=kind, name=shown, verb=verb, changes=changes))
-    return found
-
-
-def _parts(revision: StackRevision) -> dict[tuple[str, str], Part]:
-    parts: dict[tuple[str, str], Part] = {}
-    parts |= {("service", spec.name): _unpinned(spec) for spec in revision.spec.services}
-    parts |= {("job", job.name): job for job in revision.spec.jobs}
-    digests: dict[tuple[str, str], set[bytes]] = {}
-    for file in revision.files:
-        digests.setdefault((file.kind.value, file.name), set()).add(file.digest)
-    return parts | {key: frozenset(found) for key, found in digests.items()}
-
-
-def _unpinned(spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec without the versions of its files: equal contents may have several."""
-    uses = tuple(evolve(use, version=Version(0)) for use in spec.task.files)
-    return evolve(spec, task=evolve(spec.task, files=uses))
-
-
-def _changes(was: Part | None, now: Part | None, paths: dict[str, str]) -> Iterator[SpecChange]:
-    if isinstance(was, ServiceSpec) and isinstance(now, ServiceSpec):
-        yield from changes_of(was, now, paths)
-    elif isinstance(was, JobSpec) and isinstance(now, JobSpec):
-        yield from changes_of(was.service, now.service, paths)
-        yield from changes_of(evolve(was, service=now.service), now, paths)

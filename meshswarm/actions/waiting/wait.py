@@ -17,7 +17,7 @@ from meshswarm.actions.waiting.slots import (
     progress,
     slot_name,
 )
-from meshswarm.agent.statuses import quotable
+from meshswarm.agent.last_line import quotable
 from meshswarm.client import Client
 from meshswarm.control.services.dependencies import runs_to_its_end
 from meshswarm.errors import (

@@ -7,8 +7,8 @@ from typing import Annotated
 import typer
 
 from meshswarm.actions.services import names, stopping, verbs
+from meshswarm.actions.stacks.addresses import published
 from meshswarm.actions.stacks.changes import completed
-from meshswarm.actions.stacks.report import published
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.project.choice import (
     Grace,

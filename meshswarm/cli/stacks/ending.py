@@ -7,8 +7,8 @@ import typer
 from attrs import evolve
 
 from meshswarm.actions.events import Accepted, Event
+from meshswarm.actions.stacks.addresses import Address
 from meshswarm.actions.stacks.report import (
-    Address,
     DeployOutcome,
     DeployRecorder,
     DeployReport,

@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.stacks.changes import differences
-from meshswarm.actions.stacks.report import addresses_of
+from meshswarm.actions.stacks.addresses import addresses_of
+from meshswarm.actions.stacks.revision_changes import differences
 from meshswarm.actions.stacks.revisions import HISTORY, number_of, secrets_in_words
 from meshswarm.actions.stacks.rollback import plan_rollback, roll_back
 from meshswarm.actions.waiting.wait import TABLES

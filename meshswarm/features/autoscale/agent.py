@@ -5,9 +5,9 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from meshswarm.agent.last_line import quotable
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
 from meshswarm.agent.serving.requests import MAX_TOGETHER
-from meshswarm.agent.statuses import quotable
 from meshswarm.agent.task_record import HeldState
 from meshswarm.cluster.agents.node_method import NodeMethod
 from meshswarm.errors import Unavailable

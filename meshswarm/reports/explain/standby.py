@@ -35,7 +35,7 @@ from meshswarm.store.lookups.standby_prospects import Prospect
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.view import Table, View
 
-TABLES = (
+TABLES: tuple[Table, ...] = (
     *(Table.NODES, Table.SERVICES, Table.JOBS, Table.RUNS, Table.NETWORKS),
     *(Table.HELD_VOLUMES, Table.VOLUME_SETS, Table.TASKS, Table.REVISIONS, Table.ROLLOUTS),
     Table.VOLUME_TRANSFERS,

@@ -34,7 +34,7 @@ from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.lookups.volumes import RESTORED, name_for, places_of
 from meshswarm.store.view import Table, View
 
-TABLES = (
+TABLES: tuple[Table, ...] = (
     *(Table.BACKUP_PLANS, Table.BACKUPS, Table.RESTORES),
     *(Table.NODES, Table.SERVICES, Table.JOBS, Table.HELD_VOLUMES, Table.VOLUME_SETS),
 )

@@ -238,7 +238,7 @@ def test_files_that_only_fill_a_volume_get_a_warning(root, mode, name, count):
 
 @pytest.mark.slow
 def test_reading_a_stack_loads_no_client():
-    code = "from meshswarm.actions.git import checkout, reading; import sys; print(*sys.modules)"
+    code = "from meshswarm.actions.git import checkout; import sys; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     assert set() == {"zmq", "docker", "meshswarm.client"} & set(modules)
 

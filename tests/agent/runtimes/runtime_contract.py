@@ -11,8 +11,8 @@ from contextlib import asynccontextmanager
 import pytest
 from attrs import evolve
 
+from meshswarm.agent.last_line import last_line
 from meshswarm.agent.runtimes.interface import LogLine, Runtime, RuntimeFailure
-from meshswarm.agent.statuses import last_line
 from meshswarm.agent.task_record import HeldState
 from meshswarm.ids import TaskId
 from meshswarm.model.file import FileKind, FileUse, Reload

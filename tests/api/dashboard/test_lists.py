@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 from playwright.async_api import expect
 
-from meshswarm.actions.stacks.report import Address
+from meshswarm.actions.stacks.addresses import Address
 from meshswarm.api.dashboard.lists import page as tables
 from meshswarm.api.dashboard.lists.choice import list_page
 from meshswarm.api.dashboard.lists.routes import address_links

@@ -73,7 +73,7 @@ def test_ctrl_c_returns_to_the_earlier_context(earlier, monkeypatch):
         raise KeyboardInterrupt
 
     monkeypatch.setattr(run, "_run", interrupted)
-    monkeypatch.setattr(run.hosts, "answers", lambda: False)
+    monkeypatch.setattr(run, "answers", lambda: False)
     assert 130 == main(["dev", "--nodes", "1"])
     assert earlier == current().name
 

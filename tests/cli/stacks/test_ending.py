@@ -7,7 +7,7 @@ import pytest
 from attrs import evolve
 from ruamel.yaml import YAML
 
-from meshswarm.actions.stacks.report import addresses_of
+from meshswarm.actions.stacks.addresses import addresses_of
 from meshswarm.cli.main import main
 from meshswarm.entry.routing import sources_of
 from meshswarm.errors import OutcomeUnknown, Unavailable

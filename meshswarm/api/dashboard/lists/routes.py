@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator, Sequence
 
 from meshswarm.actions.entry_state import certificate_row, route_problems
-from meshswarm.actions.stacks.report import Address, service_addresses
+from meshswarm.actions.stacks.addresses import Address, service_addresses
 from meshswarm.api.dashboard.lists.page import (
     Cell,
     ListPage,

@@ -7,8 +7,8 @@ import yaml
 from attrs import evolve
 
 from meshswarm.actions.checks.effect import effect_of
-from meshswarm.actions.stacks.changes import differences
-from meshswarm.actions.stacks.report import addresses_of
+from meshswarm.actions.stacks.addresses import addresses_of
+from meshswarm.actions.stacks.revision_changes import differences
 from meshswarm.actions.stacks.spec_changes import is_confidential
 from meshswarm.api.dashboard.buttons import Button, about_data
 from meshswarm.api.dashboard.lists.git import git_sections

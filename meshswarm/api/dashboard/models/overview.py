@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.stacks.report import service_addresses
+from meshswarm.actions.stacks.addresses import service_addresses
 from meshswarm.api.dashboard.buttons import Button, idle_job_buttons, job_buttons
 from meshswarm.api.dashboard.lists.page import Row, Section
 from meshswarm.api.dashboard.lists.routes import address_links

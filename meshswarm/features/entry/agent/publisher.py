@@ -11,8 +11,8 @@ from pathlib import Path
 
 from attrs import Factory, evolve, frozen
 
+from meshswarm.agent.last_line import quotable
 from meshswarm.agent.runtimes.interface import Runtime
-from meshswarm.agent.statuses import quotable
 from meshswarm.entry.labels import Labelled, site_of
 from meshswarm.entry.routing import Source
 from meshswarm.errors import MeshswarmError, Unavailable

@@ -15,6 +15,7 @@ from contextlib import ExitStack, aclosing, contextmanager, suppress
 
 from attrs import evolve
 
+from meshswarm.agent.last_line import quotable
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.containers.hooks import hooks_of
@@ -23,7 +24,6 @@ from meshswarm.agent.runtimes.docker.containers.output import Output
 from meshswarm.agent.runtimes.docker.containers.pre_start_spec import in_words
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.interface import Board, DamagedLog, LogLine, RuntimeFailure
-from meshswarm.agent.statuses import quotable
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, TaskId
 from meshswarm.model.task import Reason
