@@ -1,4 +1,7 @@
-"""Judge one replica: whether it serves, waits or is in trouble, and why, in the words of `why`."""
+"""Judge one replica: whether it serves, waits or is in trouble, and why, in the words of `why`.
+
+Nodes may also warn about healthy tasks, for example about a limit that an engine ignored.
+"""
 
 from attrs import evolve, frozen
 
@@ -173,11 +176,6 @@ def explanation(view: View, service: Service, replica: Replica, now_ms: int) -> 
     is_earlier = failed and failed.status.reason is replica.reason and reason is not replica.reason
     before = failed.status.message if failed and is_earlier else ""
     return "; ".join(filter(None, (before, now)))
-
-
-# --- warnings -------------------------------------------------------------------------------------
-# Collect the nodes' warnings about healthy tasks, for example about a limit that an engine
-# ignored.
 
 
 def warnings_of(view: View, service: Service) -> list[str]:
