@@ -3,10 +3,15 @@
 import asyncio
 import errno
 import os
+import queue
+import random
 import re
+import select
 import shutil
 import socket
 import ssl
+from contextlib import closing
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -165,6 +170,35 @@ async def test_only_a_node_with_the_right_key_gets_a_link(tmp_path):
         log.peers["a"] = MirrorPeer(LOOPBACK, a.port, bytes(32))
         await log.tell(b)
         assert "[SSL" in (await until(warnings))[0]
+
+
+def test_a_link_keeps_the_order_of_all_that_a_slow_peer_has_not_taken():
+    key, accepted, received = bytes(32), queue.SimpleQueue(), bytearray()
+    listener = links.LinkListener(LOOPBACK, 0, lambda *_: key, lambda *link: accepted.put(link[-1]))
+    poller, attached, chance, sent = select.poll(), {}, random.Random(1), bytearray()
+    near, far = (links.TlsLink(name, poller, attached) for name in "ba")
+
+    def take(_, data):
+        used = len(data) - len(data) % 4096  # leaves a part, as a frame that is not complete does
+        received.extend(data[:used])
+        return used
+
+    with closing(listener), closing(near), closing(far):
+        near.attach(links.dial(MirrorPeer(LOOPBACK, listener.port, key), GROUP, "a"))
+        far.attach(accepted.get(timeout=60))
+        for _ in range(3):
+            for size in chance.choices((0, 4096, 5 * 4096, MIB), k=64):
+                header, payload = chance.randbytes(24), chance.randbytes(size)
+                near.queue(header, payload)
+                sent += header + payload
+            near.send(end := bytes(-len(sent) % 4096))
+            sent += end
+            while len(received) < len(sent):
+                ready = poller.poll(60_000)
+                assert ready
+                for link in (attached[descriptor] for descriptor, _ in ready):
+                    link.push() if link is near else link.receive(take)
+    assert sha256(sent).digest() == sha256(received).digest()
 
 
 async def test_a_certificate_does_not_stand_in_for_the_key(tmp_path):

@@ -242,6 +242,10 @@ async def test_snapshots_are_on_both_nodes_and_a_clean_stop_loses_no_file(tmp_pa
         log = MirrorLog([a, b])
         folder = await log.begin()
         assert not (a.disk / "pool/images.xfs").exists()
+        queue = Path(f"/sys/dev/block/7:{os.minor(folder.stat().st_dev)}/queue")
+        assert ["4\n", "256\n"] == [
+            (queue / name).read_text() for name in ("nr_requests", "max_sectors_kb")
+        ]
         with (folder / "note").open("wb", buffering=0) as file:
             file.write(b"old")
             name = await a.client.snapshot(GROUP)
@@ -260,7 +264,8 @@ async def test_snapshots_are_on_both_nodes_and_a_clean_stop_loses_no_file(tmp_pa
         with pytest.raises(Conflict, match="not the primary"):
             await b.client.snapshot(GROUP)
         await a.client.delete_snapshot(GROUP, name)
-        assert [] == await a.client.snapshots(GROUP)
+        later = await a.client.snapshot(GROUP)  # of a volume that is not mounted
+        assert [later] == await b.client.snapshots(GROUP) == await a.client.snapshots(GROUP)
         await a.client.close(GROUP, deletes=True)
         assert [] == list((a.disk / "pool/groups").iterdir())
 
@@ -293,6 +298,19 @@ async def test_the_watchdog_frees_the_tasks_of_a_process_that_hangs(tmp_path):
             assert "has not answered" in await a.client.watch(hung_s=0.4)
             await last_order(writer, 5)
         assert a.client.process is None
+
+
+async def test_the_watchdog_fails_a_volume_whose_disk_is_stuck_and_spares_the_process(tmp_path):
+    async with mirror_nodes(tmp_path, "a", 512 * MIB, "xfs") as (a,), asyncio.TaskGroup() as tasks:
+        async with ordering(await MirrorLog([a]).begin(), 5) as writer:
+            await sh("fsfreeze", "--freeze", a.disk)
+            try:
+                watching = tasks.create_task(a.client.watch(hung_s=1.5), name="watch")
+                confirmed = await last_order(writer, 5)
+            finally:
+                await sh("fsfreeze", "--unfreeze", a.disk)
+        assert watching.cancel()
+        assert orders_in(await a.client.mount(GROUP)) >= confirmed
 
 
 async def test_a_volume_that_is_in_use_stays_until_its_node_is_no_longer_the_primary(tmp_path):

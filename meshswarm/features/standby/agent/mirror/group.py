@@ -57,6 +57,7 @@ class GroupThread:
         self._dial_faults: dict[str, str] = {}
         self._file: FuseFile | None = None
         self._file_epoch = 0
+        self._own_flushes: dict[int, Future[bool]] = {}
         self._volume: MountedVolume | None = None
         self._mounting = threading.Lock()
         self._jobs: deque[Callable[[], object]] = deque()
@@ -126,6 +127,22 @@ class GroupThread:
         """Return once all that has been written to the volume is durable, on the standbys too."""
         if (volume := self._volume) and volume.is_mounted:
             volume.sync()
+
+    def snapshot(self) -> str:
+        """Take a snapshot with all that has been written. Return its name once it is durable."""
+        is_durable = Future[bool]()
+
+        def snapshot() -> str:
+            name, token = self.mirror.snapshot(), -id(is_durable)  # FUSE's ids are positive
+            self._own_flushes[token] = is_durable
+            self.mirror.flush(token)
+            return name
+
+        self.sync()
+        name = self.call(snapshot)
+        if not is_durable.result():
+            raise Conflict(f"this node is no longer the primary of the volume group {self._name}")
+        return name
 
     def unmount(self, *, is_forced: bool) -> None:
         """End the file system. If it `is_forced`, its users get errors, and lose unsynced data."""
@@ -222,7 +239,9 @@ class GroupThread:
 
     def flushed(self, token: int, is_durable: bool) -> None:
         """Answer a flush."""
-        if self._file:
+        if own := self._own_flushes.pop(token, None):
+            own.set_result(is_durable)
+        elif self._file:
             self._file.flushed(token, is_durable)
 
     def _post(self, job: Callable[[], object]) -> bool:

@@ -90,6 +90,17 @@ def attach_loop(file: int) -> tuple[int, str]:
     raise OSError(errno.EBUSY, "no loop device is free")
 
 
+def size_queue(device: str, *, is_short: bool) -> None:
+    """Let a loop device hold at most 1 MiB of requests, or the usual. This outlasts its file.
+
+    A commit waits behind all that the queue holds, which is usually 160 MiB during a bulk write.
+    """
+    queue = Path("/sys/block", Path(device).name, "queue")
+    largest_kib = "256" if is_short else (queue / "max_hw_sectors_kb").read_text()
+    (queue / "max_sectors_kb").write_text(largest_kib)
+    (queue / "nr_requests").write_text("4" if is_short else "128")
+
+
 def find_loop(file: Path) -> tuple[int, str] | None:
     """Return a descriptor and the path of the loop device that has this file, if one does."""
     wanted = file.stat()

@@ -10,6 +10,7 @@ import socket
 import ssl
 import threading
 import time
+from collections import deque
 from collections.abc import Buffer, Callable
 from contextlib import suppress
 from functools import partial
@@ -28,6 +29,9 @@ RECORD_BYTES = 16 << 10
 """The most data that TLS sends in one piece."""
 
 GATHERED_BYTES = 2 * RECORD_BYTES
+
+PIECE_BYTES = 4 * RECORD_BYTES
+"""Unsent data is kept in pieces, since one growing buffer would take several times its size."""
 
 _WOULD_BLOCK = (ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
@@ -124,7 +128,7 @@ class TlsLink:
     def __init__(self, node_id: str, poller: select.poll, links: dict[int, TlsLink]) -> None:
         self.node_id, self._poller, self._links = node_id, poller, links
         self._socket: ssl.SSLSocket | None = None
-        self._outbox, self._is_blocked = bytearray(), True
+        self._outbox, self._is_blocked = deque([bytearray()]), True
         self._inbox, self._filled = aligned(FRAME_BYTES_MAX + 2 * RECORD_BYTES), 0
         self.is_closed = False
 
@@ -148,31 +152,40 @@ class TlsLink:
         """Send a frame once enough has gathered, or with the next `send` or `push`."""
         if self.is_closed:
             return
-        self._outbox += header
-        rest = memoryview(payload)
-        if not self._is_blocked and len(self._outbox) + len(rest) >= GATHERED_BYTES:
+        last, rest = self._append(header), memoryview(payload)
+        if not self._is_blocked and len(last) + len(rest) >= GATHERED_BYTES:
             # Fill the last record, and send the other whole ones without a copy.
-            first = -len(self._outbox) % RECORD_BYTES
-            self._outbox += rest[:first]
+            first = -len(last) % RECORD_BYTES
+            last += rest[:first]
             self.push()
             rest = rest[first:]
             if not self._is_blocked:
                 whole = len(rest) - len(rest) % RECORD_BYTES
                 rest = rest[self._write(rest[:whole]) :]
-        self._outbox += rest
+        self._append(rest)
 
     def send(self, frame: bytes) -> None:
         """Send a frame and all before it."""
         if not self.is_closed:
-            self._outbox += frame
+            self._append(frame)
             if not self._is_blocked:
                 self.push()
 
+    def _append(self, data: Buffer) -> bytearray:
+        if len(self._outbox[-1]) >= PIECE_BYTES:
+            self._outbox.append(bytearray())
+        self._outbox[-1] += data
+        return self._outbox[-1]
+
     def push(self) -> None:
         """Send as much as the connection takes."""
-        with memoryview(self._outbox) as view:
-            sent = self._write(view)
-        del self._outbox[:sent]
+        while True:
+            with memoryview(self._outbox[0]) as view:
+                sent = self._write(view)
+            del self._outbox[0][:sent]
+            if self._is_blocked or len(self._outbox) == 1:
+                return
+            self._outbox.popleft()
 
     def _write(self, data: memoryview) -> int:
         """Return the number of bytes that were sent. The rest must be sent next."""
@@ -216,7 +229,7 @@ class TlsLink:
     def close(self) -> None:
         """Close the link, and drop what has not been sent."""
         self.is_closed = True
-        self._outbox.clear()
+        self._outbox = deque([bytearray()])
         if self._socket is not None:
             del self._links[self._socket.fileno()]
             self._poller.unregister(self._socket)

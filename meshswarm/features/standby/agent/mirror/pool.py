@@ -92,6 +92,8 @@ class PoolFile:
         if not path.exists():
             self._create()
         self._loop, device = self._attach()
+        with suppress(OSError):  # where that is not allowed, no killed process has shortened it
+            kernel.size_queue(device, is_short=False)
         self.root = Path(f"/proc/{os.getpid()}/fd/{kernel.mount_unseen(device, 'xfs')}")
         self._file = os.open(path, os.O_RDWR)
         self._balloon = os.open(self.root / "balloon", os.O_RDWR | os.O_CREAT, 0o600)

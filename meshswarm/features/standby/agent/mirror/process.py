@@ -135,11 +135,7 @@ class MirrorProcess:
 
     def snapshot(self, group: str) -> str:
         """Take a snapshot with all that has been written, and return its name."""
-        found = self._find(group)
-        found.sync()
-        name = found.call(found.mirror.snapshot)
-        found.sync()
-        return name
+        return self._find(group).snapshot()
 
     def snapshots(self, group: str) -> list[str]:
         """Return the names of the snapshots, oldest first."""

@@ -29,6 +29,10 @@ SYNC_S = 0.5
 PAUSE_S = 0.05
 """The least time between two syncs, so that closing many files does not cost a commit for each."""
 
+QUEUED = 2
+"""The reads and writes that may be under way. Others wait in the loop device, which has a queue for
+each control group, so one container's bulk write does not stand before another one's commit."""
+
 RELEASE_S = 3.0
 """How long to wait after an unmount until the kernel lets go of the FUSE file."""
 
@@ -135,7 +139,7 @@ class FuseFile:
 
     def _describe(self, code: int, request: int) -> None:
         if code == _INIT:
-            limits = struct.pack("=2H2IH34x", 128, 128, MIB, 1, MIB // BLOCK_BYTES)
+            limits = struct.pack("=2H2IH34x", QUEUED, QUEUED, MIB, 1, MIB // BLOCK_BYTES)
             self._answer(request, struct.pack("=4I", 7, 31, 0, _ABILITIES) + limits)
         elif code == _GETATTR:
             size = self._mirror.size
@@ -203,7 +207,11 @@ class MountedVolume:
             raise
         finally:
             os.close(loop)
-        self._settings = Path("/sys/fs/ext4", Path(device).name)
+        self._loop, self._settings = device, Path("/sys/fs/ext4", Path(device).name)
+        try:
+            kernel.size_queue(device, is_short=True)
+        except OSError as error:
+            self.warning = f"a bulk write delays commits: {error}"
         with opened(self._folder) as folder:
             self._limit(folder)
 
@@ -215,9 +223,13 @@ class MountedVolume:
         """Remove the mount. If it `is_forced`, the FUSE file must have been closed."""
 
         def unmount() -> None:
-            with self._using:
+            with self._using, ExitStack() as stack:
+                with suppress(OSError):  # the device has ended if another program has unmounted it
+                    stack.enter_context(opened(self._loop))
                 remove_mount(self._folder, kernel.MNT_DETACH if is_forced else 0)
                 self.is_mounted = False
+                with suppress(OSError):  # `warning` has said that it is not allowed
+                    kernel.size_queue(self._loop, is_short=False)
 
         if self.is_mounted:
             APART.submit(unmount).result()
