@@ -76,6 +76,7 @@ ON_SERVERS = {
     "unhealthy": ("unhealthy_hosts", "unhealthy_postgres"),
     "witness": ("witness",),
     "ubuntu": ("like_ubuntu",),
+    "memory": ("mirror_memory",),
 }
 """The files of `tests/rig/` in each part of the release gate that runs on servers."""
 
