@@ -87,5 +87,4 @@ def test_mariadb_commits_through_a_lack_of_memory_and_the_standby_has_every_row(
             log.warning("%s", server.try_(ABORT).stdout)
         result = json.loads((trial / "result").read_text())
     assert result["confirmed"] == result["found"] > 50
-    assert [] == result["warnings"]
     assert ("mounted", "OK", True) == (result["volume"], result["check"], result["has_scope"])

@@ -62,10 +62,8 @@ if [ ! -e /sys/fs/cgroup/cgroup.controllers ]; then
         mount -t cgroup -o $kind cgroup /sys/fs/cgroup/$kind
     done
 fi
-mount -o remount,rw /sys; mkdir /sys/fs/btrfs /sys/fs/ext4
-mount -t sysfs sysfs /mnt
-mount --bind -o ro /mnt/fs/btrfs /sys/fs/btrfs; mount --bind /mnt/fs/ext4 /sys/fs/ext4
-mount --bind /mnt/devices/virtual/block /sys/devices/virtual/block; umount /mnt
+mount -o remount,rw /sys; mkdir /sys/fs/btrfs
+mount -t sysfs -o ro sysfs /mnt; mount --bind /mnt/fs/btrfs /sys/fs/btrfs; umount /mnt
 mount -o remount,ro /sys
 mknod /dev/loop-control c 10 237; mknod /dev/btrfs-control c 10 234
 [ -e /dev/fuse ] || mknod /dev/fuse c 10 229
