@@ -8,7 +8,7 @@ from attrs import evolve, frozen
 from meshswarm.actions.checks.colocation import groups_with, names_in
 from meshswarm.actions.checks.standby import volumes_changing
 from meshswarm.actions.events import Tell, note, warn, warning
-from meshswarm.actions.volumes.survey import sights_of
+from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.client import Client
 from meshswarm.control.colocation.finding import ColocatedGroup
 from meshswarm.control.standby.prospects import prospect_of

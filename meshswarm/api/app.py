@@ -7,10 +7,11 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
 from meshswarm.api import login
+from meshswarm.api.backend import Backend
 from meshswarm.api.dashboard import routes as dashboard
 from meshswarm.api.dashboard.live import Dashboard
 from meshswarm.api.docker import routes as docker
-from meshswarm.api.exchange import Backend, backend_of, refusal
+from meshswarm.api.exchange import backend_of, refusal
 from meshswarm.api.git_hooks import GitHooks
 from meshswarm.api.metrics import routes as metrics
 from meshswarm.errors import MeshswarmError, Unavailable

@@ -21,8 +21,8 @@ from uvicorn.server import ServerState
 from meshswarm.api import sockets
 from meshswarm.api.access import Way
 from meshswarm.api.app import make_app
+from meshswarm.api.backend import Backend
 from meshswarm.api.credentials import Credentials
-from meshswarm.api.exchange import Backend
 from meshswarm.api.gate import Gate
 from meshswarm.api.sockets import refuse
 from meshswarm.api.tls import Tls

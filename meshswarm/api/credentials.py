@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 
 from meshswarm.api.access import Login
-from meshswarm.api.exchange import Backend
+from meshswarm.api.backend import Backend
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.credential import CredentialKind, credential_id, digest_of

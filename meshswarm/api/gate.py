@@ -8,8 +8,9 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshswarm.api import access, git_hooks
 from meshswarm.api.access import Login, NotLoggedIn, Way
+from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.credentials import Credentials
-from meshswarm.api.exchange import LOCAL_ADMIN, Backend, refusal, status_of
+from meshswarm.api.exchange import refusal, status_of
 from meshswarm.api.login import HOME, cookie_name, failed, not_logged_in
 from meshswarm.errors import Denied, Unavailable
 from meshswarm.model.credential import CredentialKind

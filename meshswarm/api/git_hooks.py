@@ -17,10 +17,11 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from meshswarm.api.backend import Backend
 from meshswarm.api.credentials import unverified
-from meshswarm.api.exchange import Backend, TooLarge, refusal
+from meshswarm.api.exchange import TooLarge, refusal
 from meshswarm.errors import Denied, MeshswarmError
-from meshswarm.features.git.leader.children import webhook_secret
+from meshswarm.features.git.leader.keys import webhook_secret
 from meshswarm.model.git import HOOKS, GitSource
 from meshswarm.store.lookups.git import find_source, is_followed
 from meshswarm.store.topics.git import SyncSource

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 
 from meshswarm.api import sockets
-from meshswarm.api.exchange import Backend
+from meshswarm.api.backend import Backend
 from meshswarm.mesh.peers import Peer
 lazy from meshswarm.api.connections import Connections
 

@@ -6,7 +6,7 @@ import socket
 import ssl
 from datetime import UTC, datetime
 
-from meshswarm.api.exchange import Backend
+from meshswarm.api.backend import Backend
 from meshswarm.errors import Invalid
 from meshswarm.formats.linux_calls import memfd_create
 from meshswarm.settings import Settings

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.registries.deploying import check_login, remove_login, store_login
+from meshswarm.actions.registries.logins import check_login, remove_login, store_login
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.listing import list_command
 from meshswarm.cli.terminal.options import Output, options_of

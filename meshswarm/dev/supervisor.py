@@ -23,7 +23,8 @@ from meshswarm.api.forwarding import Forwarder, link_at, listening
 from meshswarm.client import Client
 from meshswarm.contexts.connection import connect_by
 from meshswarm.dev import layout as layouts
-from meshswarm.dev.layout import Layout, NodeFiles, end_all, left_in_words
+from meshswarm.dev.hosts import end_all, left_in_words
+from meshswarm.dev.layout import Layout, NodeFiles
 from meshswarm.errors import MeshswarmError
 from meshswarm.formats.linux_calls import pidfd_open
 from meshswarm.formats.wording import count

@@ -26,7 +26,8 @@ from meshswarm.features.entry import access as entry
 from meshswarm.features.entry.leader.address import AddressMover
 from meshswarm.features.entry.leader.dns import DnsKeeper
 from meshswarm.features.entry.leader.keeper import CertificateKeeper
-from meshswarm.features.git.leader.children import Children, serve_git_keys
+from meshswarm.features.git.leader.children import Children
+from meshswarm.features.git.leader.keys import serve_git_keys
 from meshswarm.features.git.leader.poller import GitKeeper
 from meshswarm.features.host_paths import agent as host_paths
 from meshswarm.features.image_updates.leader import keep_images_current

@@ -20,7 +20,7 @@ from functools import partial
 
 from meshswarm.agent.agent import Agent, Work
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.api.exchange import Backend
+from meshswarm.api.backend import Backend
 from meshswarm.api.server import HttpServer
 from meshswarm.cluster.clients.needs import NEEDS
 from meshswarm.cluster.journal.check import LIVE

@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 from attrs import evolve
 
-from meshswarm.api.exchange import LOCAL_ADMIN
+from meshswarm.api.backend import LOCAL_ADMIN
 from meshswarm.cluster.keys.data_protection import key_id_of
 from meshswarm.cluster.members.join_token import token_in
 from meshswarm.control.nodes.liveness import LivenessPolicy

@@ -13,7 +13,7 @@ import pytest
 
 from meshswarm.api import git_hooks
 from meshswarm.errors import Unavailable
-from meshswarm.features.git.leader.children import webhook_secret
+from meshswarm.features.git.leader.keys import webhook_secret
 from meshswarm.model.git import Commit, Reading
 from meshswarm.node.leader_features import hook_port
 from meshswarm.store.topics.git import Found, PauseSource, PutSource, RecordPoll

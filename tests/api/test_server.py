@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.api import server, sockets
-from meshswarm.api.exchange import LOCAL_ADMIN
+from meshswarm.api.backend import LOCAL_ADMIN
 from meshswarm.api.forwarding import listening
 from meshswarm.errors import Denied
 from meshswarm.model.access import Access, AccessRole

@@ -7,7 +7,7 @@ import pytest
 
 from meshswarm.agent.runtimes.docker.containers.spec import own_labels
 from meshswarm.dev import layout
-from meshswarm.dev.layout import end_all
+from meshswarm.dev.hosts import end_all
 from meshswarm.ids import ClusterId, NodeId
 from meshswarm.settings import load_settings
 

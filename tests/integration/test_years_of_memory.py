@@ -9,7 +9,7 @@ from collections import Counter
 import httpx2
 import pytest
 
-from meshswarm.dev import layout
+from meshswarm.dev import hosts, layout
 from meshswarm.settings import load_settings
 from tests.support.dev import PATIENTLY, Dev, eventually
 from tests.support.growth import grown
@@ -56,7 +56,7 @@ def node(tmp_path):
         finally:
             process.kill()
             process.wait()
-            layout.end_all([files])
+            hosts.end_all([files])
 
 
 def count(process):

@@ -12,7 +12,7 @@ from typing import Any
 import httpx2
 
 from meshswarm import settings
-from meshswarm.api.exchange import Backend
+from meshswarm.api.backend import Backend
 from meshswarm.api.server import HttpServer
 from meshswarm.ids import ClusterId
 from meshswarm.mesh import keys

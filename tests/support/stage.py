@@ -10,10 +10,10 @@ from attrs import evolve
 
 from meshswarm.answers import TaskLines
 from meshswarm.api import app
+from meshswarm.api.backend import Backend
 from meshswarm.api.dashboard import live
 from meshswarm.api.dashboard.models.survey import Quorum
 from meshswarm.api.dashboard.models.usage import Usage
-from meshswarm.api.exchange import Backend
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.view import View
 from tests.support.clusters_shown import LED, Sketch, usage_of

@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Coroutine
 
 from meshswarm.client import Client
-from meshswarm.dev import layout
+from meshswarm.dev import hosts
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.resources import Resources
@@ -169,10 +169,10 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--only", choices=sorted(CASES))
     wanted = parser.parse_args()
-    if layout.answers():
+    if hosts.answers():
         docker_engine.require()
     for case in [wanted.only] if wanted.only else list(CASES):
-        if case == "task_kill_docker" and not layout.answers():
+        if case == "task_kill_docker" and not hosts.answers():
             say(f"{case}: left out, no engine answers")
             continue
         with cluster() as lab:

@@ -1,4 +1,4 @@
-"""Give the specs of a deploy or an update their digests, and store the logins of registries."""
+"""Give the specs of a deploy or an update their digests, and report what went wrong."""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from attrs import evolve, frozen
 
 from meshswarm.actions.events import Level, Notice, Tell, ignore, info, note, warning
+from meshswarm.actions.registries.logins import check_login, store_login
 from meshswarm.actions.registries.pins import (
     Unresolved,
     known_digest,
@@ -20,31 +21,20 @@ from meshswarm.actions.registries.resolving import (
     resolve_stack,
 )
 from meshswarm.client import Client
-from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound, Unavailable
-from meshswarm.formats import codec
+from meshswarm.errors import Denied, Invalid, NotFound, Unavailable
 from meshswarm.model.image import short
-from meshswarm.model.node import Node
 from meshswarm.model.registry import (
     ASK_S,
-    CHECK,
-    CHECK_S,
     AnswerKind,
-    Credentials,
-    RegistryAnswer,
-    RegistryLogin,
     is_tag,
     registries_of,
     registry_of,
-    sealed_name,
 )
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.commands import Command, PutService
-from meshswarm.store.handlers.credentials import MAX_LOGIN_BYTES
-from meshswarm.store.lookups.images import asking_nodes, naming_of
-from meshswarm.store.outcome import Outcome
-from meshswarm.store.topics.credentials import PutRegistryLogin, RemoveRegistryLogin
+from meshswarm.store.lookups.images import naming_of
 from meshswarm.store.view import Table, View
 lazy from meshswarm.agent.runtimes.docker.engine.cli_settings import credentials_for, has_login
 
@@ -194,68 +184,3 @@ async def _hint(client: Client, tag: Unresolved) -> str:
     if has_login(host):
         hint += "; `--with-registry-auth` takes this host's `docker login`"
     return hint
-
-
-# --- logins ---------------------------------------------------------------------------------------
-
-
-async def check_login(
-    client: Client, host: str, credentials: Credentials, timeout_s: float = CHECK_S + 2
-) -> None:
-    """Let a manager's engine try the login; a worker's only if no manager has an engine.
-
-    :raises Denied: if the registry refuses the login, or the client may not log in.
-    :raises Unavailable: if the registry could not be asked.
-    """
-    hint = "`meshswarm registry login --no-check` stores the login all the same"
-    encoded = _encoded(host, credentials)
-    nodes = asking_nodes(await client.read(Table.NODES))
-    if not nodes:
-        raise Unavailable(f"no node of this release has an engine to ask {host}", hint=hint)
-    answer = await _tried(client, nodes[0], host, encoded, timeout_s)
-    if answer.verdict is AnswerKind.DENIED:
-        raise Denied(
-            f"{host} refuses this login ({answer.message})",
-            hint="check the user's name and the password; nothing was stored",
-        )
-    if answer.verdict is not AnswerKind.ACCEPTED:
-        raise Unavailable(f"{nodes[0].name} could not ask {host} ({answer.message})", hint=hint)
-
-
-async def store_login(client: Client, host: str, credentials: Credentials) -> Outcome:
-    """Seal the login and store it. Nodes use it from their next pull on."""
-    secret = await client.sealed(sealed_name(host), _encoded(host, credentials))
-    login = RegistryLogin(
-        host=host,
-        username=credentials.username,
-        sealed=secret.sealed,
-        digest=secret.digest,
-        key_id=secret.key_id,
-    )
-    return await client.propose(PutRegistryLogin(login=login))
-
-
-def _encoded(host: str, credentials: Credentials) -> bytes:
-    encoded = codec.encode(credentials)
-    if len(encoded) > MAX_LOGIN_BYTES:
-        raise Invalid(f"the login for {host} has more than {MAX_LOGIN_BYTES} bytes, the limit")
-    return encoded
-
-
-async def _tried(
-    client: Client, node: Node, host: str, encoded: bytes, timeout_s: float
-) -> RegistryAnswer:
-    try:
-        link = await client.reach(node.id)
-        reply = await link.call(CHECK, host, (encoded,), timeout_s=timeout_s)
-    except Denied:
-        raise
-    except MeshswarmError as error:
-        return RegistryAnswer(AnswerKind.NO_ANSWER, error.message)
-    answer: RegistryAnswer = codec.structure(reply.body, RegistryAnswer, lenient=True)
-    return answer
-
-
-async def remove_login(client: Client, host: str) -> Outcome:
-    """Remove the cluster's login for a registry."""
-    return await client.propose(RemoveRegistryLogin(host=host))

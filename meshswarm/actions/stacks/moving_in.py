@@ -30,7 +30,7 @@ from meshswarm.actions.stacks.same_images import Comparer
 from meshswarm.actions.stacks.selection import builds_for, part_of, scaled
 from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.actions.standby.protection import settled, with_declared
-from meshswarm.actions.volumes.survey import sights_of
+from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_namespaces import with_services
 from meshswarm.compose.load import Loaded

@@ -6,7 +6,8 @@ from contextlib import suppress
 
 from meshswarm.actions.events import Accepted, Event, Tell, info, warning
 from meshswarm.actions.services import verbs
-from meshswarm.actions.volumes.survey import remove, sights_of, survey
+from meshswarm.actions.volumes.sights import sights_of
+from meshswarm.actions.volumes.survey import remove, survey
 from meshswarm.client import Client
 from meshswarm.control.colocation.groups import specs_in
 from meshswarm.control.volumes.host_volumes import volumes_of

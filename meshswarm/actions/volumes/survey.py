@@ -1,16 +1,16 @@
 """Ask the nodes what their engines store, and have them remove items."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from attrs import Factory, define, evolve
 
 from meshswarm.actions.events import Accepted, Effects, Tell, ignore, info, warn, warning
 from meshswarm.actions.services.names import volume_name
+from meshswarm.actions.volumes.sights import on_each
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, MeshswarmError, NotFound
-from meshswarm.features.compose_projects.messages import LOOK, Question, Sight
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import whole_of
@@ -164,53 +164,3 @@ def _node_id(view: View, text: str) -> NodeId:
             if node_id == text and node_id not in view.nodes:
                 return node_id
     return view.find_node(text, to_act=True).id
-
-
-# --- a project's containers, and the content and users of volumes ---------------------------------
-
-MAX_TOGETHER = 16
-"""How many nodes are asked at once."""
-
-SIGHT_S = 10.0
-"""How long a node may take."""
-
-
-async def sights_of(
-    client: Client, view: View, question: Question
-) -> tuple[dict[NodeId, Sight], list[str]]:
-    """Return the answers of the nodes with an engine, and the names of those that gave none."""
-    sights: dict[NodeId, Sight] = {}
-    silent: list[str] = []
-
-    async def ask(node: Node) -> None:
-        if node.state is NodeState.DOWN:
-            silent.append(node.name)
-            return
-        try:
-            async with asyncio.timeout(SIGHT_S):
-                link = await client.reach(node.id)
-                reply = await link.call(LOOK, codec.unstructure(question), timeout_s=SIGHT_S)
-            sights[node.id] = codec.decode(b"".join(reply.payloads), Sight, lenient=True)
-        except NotFound:
-            return  # the node has no engine
-        except TimeoutError, MeshswarmError:
-            silent.append(node.name)
-
-    nodes = view.servers()
-    await on_each(
-        (node for node in nodes if node.description.runtimes != (RuntimeKind.PROCESS,)), ask
-    )
-    return sights, sorted(silent)
-
-
-async def on_each(nodes: Iterable[Node], work: Callable[[Node], Awaitable[None]]) -> None:
-    """Do the work for all nodes, for `MAX_TOGETHER` at a time."""
-    left = iter(nodes)
-
-    async def take_turns() -> None:
-        for node in left:
-            await work(node)
-
-    async with asyncio.TaskGroup() as group:
-        for _ in range(MAX_TOGETHER):
-            group.create_task(take_turns(), name="ask nodes")

@@ -10,7 +10,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from meshswarm.actions.events import Level, Notice
-from meshswarm.api.exchange import Backend
+from meshswarm.api.backend import Backend
 from meshswarm.cluster.outbound.children import Acting, Take, Work, run_work
 from meshswarm.errors import Unavailable
 from meshswarm.mesh.peers import Peer

@@ -13,21 +13,14 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
+from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.children import VERDICTS, run_child
-from meshswarm.api.dashboard.drawing import (
-    Drawing,
-    Kind,
-    Measurer,
-    Subject,
-    drawn,
-    failure,
-    sources_of,
-)
+from meshswarm.api.dashboard.drawing import Drawing, Kind, Subject, drawn, failure, sources_of
 from meshswarm.api.dashboard.lists.stacks import stack_names
 from meshswarm.api.dashboard.logs import Logs
+from meshswarm.api.dashboard.measuring import Measurer
 from meshswarm.api.dashboard.models.survey import Quorum, Scene, surveyed
 from meshswarm.api.dashboard.stream import BEAT_S, SHARE_OF_TURN, event
-from meshswarm.api.exchange import LOCAL_ADMIN, Backend
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.formats import codec
 from meshswarm.pacing.wall_clock import now_ms

@@ -12,8 +12,8 @@ from itertools import islice
 
 from meshswarm.actions.logs.order import REMOVED, gap_text, kept_lines, why_unreadable
 from meshswarm.answers import TaskLines
+from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.stream import SHARE_OF_TURN
-from meshswarm.api.exchange import LOCAL_ADMIN, Backend
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.ids import TaskId
 from meshswarm.model.task import Task, TaskState

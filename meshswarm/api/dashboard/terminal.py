@@ -15,10 +15,11 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from meshswarm.api.access import caller_of
+from meshswarm.api.backend import Backend
 from meshswarm.api.dashboard import packages
 from meshswarm.api.dashboard.rendering import page, with_error_page
 from meshswarm.api.dashboard.stream import Push, Pushing, event, fields_of
-from meshswarm.api.exchange import Backend, backend_of, body_of
+from meshswarm.api.exchange import backend_of, body_of
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.errors import Invalid, NotFound, Unavailable
 from meshswarm.mesh.peers import Peer

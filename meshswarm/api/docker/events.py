@@ -12,6 +12,7 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from meshswarm.api.access import caller_of
+from meshswarm.api.backend import Backend
 from meshswarm.api.docker.bodies import Json, encoded
 from meshswarm.api.docker.endpoint import Filters, endpoint, filters_of, instant_ms
 from meshswarm.api.docker.engine import (
@@ -26,7 +27,7 @@ from meshswarm.api.docker.nodes import STATES
 from meshswarm.api.docker.passing_on import target_of, until_first_ends, until_gone
 from meshswarm.api.docker.specs.shape import file_id, network_id
 from meshswarm.api.docker.task_rows import UPDATE_STATES, state_of
-from meshswarm.api.exchange import Backend, backend_of, refusal
+from meshswarm.api.exchange import backend_of, refusal
 from meshswarm.cluster.clients.needs import visible
 from meshswarm.errors import Invalid
 from meshswarm.ids import NodeId, ServiceId, TaskId

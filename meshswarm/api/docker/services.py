@@ -10,7 +10,7 @@ from starlette.requests import HTTPConnection, Request
 from starlette.responses import Response
 
 from meshswarm.actions.checks.git import notes_by_hand
-from meshswarm.actions.registries.deploying import check_login, store_login
+from meshswarm.actions.registries.logins import check_login, store_login
 from meshswarm.actions.services.change import submit
 from meshswarm.api.access import caller_of
 from meshswarm.api.docker.bodies import Json, conformed, json_of, list_reply, reply, unknown_fields

@@ -10,6 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshswarm.api.access import caller_of
+from meshswarm.api.backend import Backend
 from meshswarm.api.docker.bodies import (
     COUNT,
     LABELS,
@@ -32,7 +33,7 @@ from meshswarm.api.docker.endpoint import (
     strict_flag,
 )
 from meshswarm.api.docker.nodes import address_of
-from meshswarm.api.exchange import Backend, backend_of
+from meshswarm.api.exchange import backend_of
 from meshswarm.cluster.keys.data_protection import LOCK, UNLOCK_KEY_BYTES, key_id_of
 from meshswarm.cluster.members.join_token import TokenContent
 from meshswarm.errors import Conflict, Invalid, Unavailable

@@ -20,11 +20,12 @@ from starlette.routing import Route
 from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.actions.vitals import requests_now
 from meshswarm.api.access import caller_of
+from meshswarm.api.backend import LOCAL_ADMIN
 from meshswarm.api.docker.bodies import Json
 from meshswarm.api.docker.nodes import node_json
 from meshswarm.api.docker.specs.shape import STACK_LABEL, network_id
 from meshswarm.api.docker.task_rows import UPDATE_STATES
-from meshswarm.api.exchange import LOCAL_ADMIN, backend_of
+from meshswarm.api.exchange import backend_of
 from meshswarm.api.metrics.table import OF_CLUSTER, OF_MANAGER, Facts, exposition
 from meshswarm.errors import Invalid, NotFound, Unavailable
 from meshswarm.ids import NodeId

@@ -33,7 +33,8 @@ from meshswarm.cli.terminal.progress import printing
 from meshswarm.compose.load import Loaded
 from meshswarm.dev import layout
 from meshswarm.dev.cluster import START_S, wait_until_up
-from meshswarm.dev.layout import Layout, NodeFiles, Remains, answers, end_all, forget, left_in_words
+from meshswarm.dev.hosts import Remains, answers, end_all, left_in_words
+from meshswarm.dev.layout import Layout, NodeFiles, forget
 from meshswarm.dev.supervisor import cancel_on_signal, entrances, supervising
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.model.resolve import Resolve

@@ -5,7 +5,8 @@ from collections.abc import Iterator, Sequence
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.volumes.survey import REMOVE_S, Survey, chosen_nodes, on_each, remove, survey
+from meshswarm.actions.volumes.sights import on_each
+from meshswarm.actions.volumes.survey import REMOVE_S, Survey, chosen_nodes, remove, survey
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.messages import agrees, say, say_notice
 from meshswarm.cli.terminal.options import Options

@@ -24,7 +24,8 @@ from meshswarm.cli.terminal.arguments import DataDir
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cluster.members.join_token import token_in
 from meshswarm.dev import layout as layouts
-from meshswarm.dev.layout import Layout, NodeFiles, Remains
+from meshswarm.dev.hosts import Remains
+from meshswarm.dev.layout import Layout, NodeFiles
 from meshswarm.errors import Conflict, Invalid, MeshswarmError
 from meshswarm.formats.pasted_line import JOIN_TOKEN, decode
 from meshswarm.node import process_files as processes

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.registries.deploying import store_login
+from meshswarm.actions.registries.logins import store_login
 from meshswarm.agent.runtimes.docker.engine.cli_settings import Login, credentials_for, logins_for
 from meshswarm.agent.runtimes.docker.images import image_engine
 from meshswarm.agent.runtimes.interface import RuntimeFailure

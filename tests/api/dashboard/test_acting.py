@@ -11,9 +11,9 @@ import pytest
 from attrs import evolve
 from typer.main import get_command
 
+from meshswarm.api.backend import LOCAL_ADMIN
 from meshswarm.api.dashboard import children, terminal
 from meshswarm.api.dashboard.verbs import VERBS
-from meshswarm.api.exchange import LOCAL_ADMIN
 from meshswarm.cli.main import app
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.model.access import Access, AccessRole

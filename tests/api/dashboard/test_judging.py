@@ -6,9 +6,9 @@ import pytest
 from attrs import evolve
 
 from meshswarm.api import app
+from meshswarm.api.backend import LOCAL_ADMIN
 from meshswarm.api.dashboard.drawing import Kind, Subject
 from meshswarm.api.dashboard.live import Dashboard
-from meshswarm.api.exchange import LOCAL_ADMIN
 from meshswarm.model.access import Access
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.commands import PutStack

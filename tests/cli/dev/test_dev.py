@@ -20,7 +20,7 @@ from meshswarm.agent.runtimes.procfs import mark_of, send
 from meshswarm.cli.main import main
 from meshswarm.client import Client
 from meshswarm.contexts.files import dev_context
-from meshswarm.dev import layout, supervisor
+from meshswarm.dev import hosts, layout, supervisor
 from meshswarm.dev.cluster import cost_of_losing_leader
 from meshswarm.dev.layout import Layout
 from meshswarm.errors import Conflict, NotFound, Unavailable
@@ -131,7 +131,7 @@ def test_an_engine_that_is_not_there_does_not_answer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/none.sock")
-    assert not layout.answers()
+    assert not hosts.answers()
 
 
 def test_a_cluster_that_was_killed_gives_way_to_one_that_runs(files: Layout) -> None:

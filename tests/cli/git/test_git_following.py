@@ -12,7 +12,7 @@ from meshswarm.actions.git.source_spec import SourceChange
 from meshswarm.actions.git.sources import keys_of
 from meshswarm.client import connected
 from meshswarm.errors import Denied, WaitTimedOut
-from meshswarm.features.git.leader.children import AGE, webhook_secret
+from meshswarm.features.git.leader.keys import AGE, webhook_secret
 from meshswarm.formats.sops_files import recipient_of
 from meshswarm.mesh import keys
 from meshswarm.mesh.peers import Peer, PeerRole

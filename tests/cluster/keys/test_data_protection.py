@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from meshswarm.api.exchange import LOCAL_ADMIN
+from meshswarm.api.backend import LOCAL_ADMIN
 from meshswarm.cluster.journal.journal import Journal
 from meshswarm.cluster.journal.renewal import used_keys
 from meshswarm.cluster.keys import data_protection

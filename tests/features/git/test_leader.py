@@ -11,7 +11,8 @@ import pytest
 from meshswarm.errors import Unavailable
 from meshswarm.features.git.decide import addresses
 from meshswarm.features.git.leader import children
-from meshswarm.features.git.leader.children import AGE, Children, age_seed
+from meshswarm.features.git.leader.children import Children
+from meshswarm.features.git.leader.keys import AGE, age_seed
 from meshswarm.features.git.leader.poller import Poller
 from meshswarm.formats.sops_files import recipient_of
 from meshswarm.model.access import Access

@@ -27,7 +27,6 @@ from meshswarm.agent.runtimes.docker.containers import hooks, host_files, limits
 from meshswarm.agent.runtimes.docker.containers import options as container_options
 from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.containers.hooks import HookProgress, Launches
-from meshswarm.agent.runtimes.docker.containers.limits import Trials
 from meshswarm.agent.runtimes.docker.containers.one_off import AttachedTasks, OneOffs
 from meshswarm.agent.runtimes.docker.containers.options import PRE_START
 from meshswarm.agent.runtimes.docker.containers.output import Output
@@ -35,6 +34,7 @@ from meshswarm.agent.runtimes.docker.containers.pre_start import PreStart
 from meshswarm.agent.runtimes.docker.containers.pre_start_spec import Step, spec_of, steps_of
 from meshswarm.agent.runtimes.docker.containers.start_interval import EarlyChecks
 from meshswarm.agent.runtimes.docker.containers.start_permits import StartPermits, finds_revived
+from meshswarm.agent.runtimes.docker.containers.trials import Trials
 from meshswarm.agent.runtimes.docker.engine import descriptions
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
 from meshswarm.agent.runtimes.docker.engine.cli_settings import proxies_for

@@ -28,7 +28,8 @@ from meshswarm.errors import (
     WaitTimedOut,
 )
 from meshswarm.features.git.decide import addresses
-from meshswarm.features.git.leader.children import Children, opened_login
+from meshswarm.features.git.leader.children import Children
+from meshswarm.features.git.leader.keys import opened_login
 from meshswarm.features.git.program.clone import Clone
 from meshswarm.model.git import (
     MAX_TEXT,
