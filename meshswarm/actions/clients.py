@@ -22,7 +22,7 @@ from meshswarm.store.commands import Group
 from meshswarm.store.topics.credentials import EndCredentials, PutCredential
 from meshswarm.store.topics.members import PutClientKey, RemoveMember
 from meshswarm.store.view import Table, View
-lazy from meshswarm.cluster.clients.http_access import new_key, private_pem, public_pem
+lazy from meshswarm.cluster.clients.http_authority import new_key, private_pem, public_pem
 
 TOKEN_PREFIX = "mst1-"
 """Lets people and scanners recognise a token."""

@@ -12,8 +12,8 @@ from meshswarm.formats import codec
 from meshswarm.formats.generated_code import cached_methods
 from meshswarm.model.git import Folder
 lazy from meshswarm.actions.events import Building, Event, Level, Notice, Proposing
-lazy from meshswarm.actions.git.checkout import read_folder
 lazy from meshswarm.actions.git.deploying import deploy_folder
+lazy from meshswarm.actions.git.reading import read_folder
 
 
 def _results(order: Order) -> Iterator[tuple[str, object]]:

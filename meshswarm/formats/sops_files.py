@@ -9,7 +9,7 @@ import re
 from typing import Any
 
 import yaml
-from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+lazy from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 MARK = "ENC[AES256_GCM,data:"
 """The beginning of each encrypted value, and of the checksum that every file has."""

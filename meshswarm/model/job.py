@@ -7,9 +7,9 @@ from attrs import evolve, field, frozen
 from attrs.validators import ge, gt, optional
 
 from meshswarm.errors import Invalid
-from meshswarm.formats import cron
 from meshswarm.ids import JobId, ServiceId, Version
 from meshswarm.model.service import Mode, RestartCondition, ServiceSpec
+lazy from meshswarm.formats import cron
 
 
 class Concurrency(Enum):

@@ -23,8 +23,8 @@ from meshswarm.store import commands
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.command_text import in_words
 from meshswarm.store.commands import Batch, Command, Group, Simple
-from meshswarm.store.guards.own_stacks import check_restore, stack_of_trial, used_by_restore
 from meshswarm.store.guards.powers import check_powers, needs_grants, powers_in
+from meshswarm.store.guards.restores import check_restore, stack_of_trial, used_by_restore
 from meshswarm.store.guards.specs import SpecGuard, stacks_in_manifest, stacks_in_mounts
 from meshswarm.store.handlers.files import services_using
 from meshswarm.store.handlers.volumes import bound_by

@@ -13,7 +13,7 @@ import httpx2
 import pytest
 
 from meshswarm.api import connections, tls
-from meshswarm.cluster.clients.http_access import Authority, new_key, private_pem, public_pem
+from meshswarm.cluster.clients.http_authority import Authority, new_key, private_pem, public_pem
 from tests.support.http_api import free_address, on_socket, serving
 from tests.support.managers import OPS_PEER, Managers, idle_service, managers
 from tests.support.patience import PATIENCE_S

@@ -15,13 +15,7 @@ from typing import Annotated
 import typer
 from attrs import evolve
 
-from meshswarm.actions.backups import rebuilding
-from meshswarm.actions.backups.rebuilding import saved_state
-from meshswarm.actions.hosts.host import Host
-from meshswarm.actions.hosts.layout import DATA
-from meshswarm.cli.backup.cluster_backup import ORIGIN, begin_with, origin_of, read_with
 from meshswarm.cli.backup.data_restore import Asked, At, export, restore_data, until_of
-from meshswarm.cli.backup.rows import restore_listing
 from meshswarm.cli.backup.secret import (
     VARIABLE,
     CaCertificate,
@@ -30,7 +24,6 @@ from meshswarm.cli.backup.secret import (
     SshKey,
     repository_of,
 )
-from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.hosts.dialogue import (
     Addresses,
     Docker,
@@ -40,7 +33,6 @@ from meshswarm.cli.hosts.dialogue import (
     new_job,
     opened,
 )
-from meshswarm.cli.hosts.over_ssh import Choices, form_cluster
 from meshswarm.cli.nodes.new_node import (
     Config,
     DataDir,
@@ -52,21 +44,29 @@ from meshswarm.cli.nodes.new_node import (
     place_of,
     start_detached,
 )
-from meshswarm.cli.terminal.messages import confirm, say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Options, Output, Timeout, options_of
-from meshswarm.cli.terminal.output import show
-from meshswarm.cli.terminal.progress import printing
-from meshswarm.contexts import named
-from meshswarm.contexts.files import named_contexts, named_folder
-from meshswarm.contexts.line import context_in
-from meshswarm.errors import Conflict
-from meshswarm.features.backup.keys import BackupSecret
-from meshswarm.formats.wording import count, span, utc_time
-from meshswarm.model.backup_messages import Repository
 from meshswarm.pacing import wall_clock
-from meshswarm.settings import load_settings
-from meshswarm.store.lookups.backups import RESUME, is_held
-from meshswarm.store.lookups.ports import pool_of
+lazy from meshswarm.actions.backups import rebuilding
+lazy from meshswarm.actions.backups.rebuilding import saved_state
+lazy from meshswarm.actions.hosts.host import Host
+lazy from meshswarm.actions.hosts.layout import DATA
+lazy from meshswarm.cli.backup.cluster_backup import ORIGIN, begin_with, origin_of, read_with
+lazy from meshswarm.cli.backup.rows import restore_listing
+lazy from meshswarm.cli.contexts.connection import ask
+lazy from meshswarm.cli.hosts.over_ssh import Choices, form_cluster
+lazy from meshswarm.cli.terminal.messages import confirm, say
+lazy from meshswarm.cli.terminal.output import show
+lazy from meshswarm.cli.terminal.progress import printing
+lazy from meshswarm.contexts import named
+lazy from meshswarm.contexts.files import named_contexts, named_folder
+lazy from meshswarm.contexts.line import context_in
+lazy from meshswarm.errors import Conflict
+lazy from meshswarm.features.backup.keys import BackupSecret
+lazy from meshswarm.formats.wording import count, span, utc_time
+lazy from meshswarm.model.backup_messages import Repository
+lazy from meshswarm.settings import load_settings
+lazy from meshswarm.store.lookups.backups import RESUME, is_held
+lazy from meshswarm.store.lookups.ports import pool_of
 
 _OF_CLUSTER = ("passphrase_file", "env_file", "ssh_key", "cacert", "address", "runtime")
 _OF_THIS_HOST = ("name", "config", "data_dir")

@@ -13,8 +13,8 @@ from meshswarm.api.docker.bodies import conformed
 from meshswarm.api.docker.specs.shape import SERVICE
 from meshswarm.cli.swarm_import.compose_file import Json, StackFile, project_name, stack_of
 from meshswarm.cli.terminal.messages import say
-from meshswarm.cli.terminal.output import write_yaml
 from meshswarm.cli.terminal.whole_file import check_target, written
+from meshswarm.cli.terminal.yaml_documents import write_yaml
 from meshswarm.compose.load import load
 from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.features.builds.agent.client_engine import use_docker_context

@@ -9,9 +9,8 @@ import os
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import TextIO, assert_never
+from typing import assert_never
 
-import yaml
 from attrs import frozen
 lazy from rich.console import Console, ConsoleOptions, RenderResult
 
@@ -21,6 +20,7 @@ from meshswarm.cli.terminal.plain_streams import unfiltered
 from meshswarm.formats.wording import plain_line, plain_text
 lazy from meshswarm.cli.terminal.console import PlainConsole
 lazy from meshswarm.cli.terminal.tables import table_text
+lazy from meshswarm.cli.terminal.yaml_documents import write_yaml
 
 Row = Mapping[str, object]
 """An object for programs. Its keys are documented, and never renamed or removed."""
@@ -203,33 +203,3 @@ def plain_table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> list[
         "  ".join(map(str.ljust, line, widths, strict=False)).rstrip().replace("\n", below)
         for line in (headings, *rows)
     ]
-
-
-# --- YAML that readers of versions 1.1 and 1.2 understand in the same way -------------------------
-
-
-class _Dumper(getattr(yaml, "CSafeDumper", yaml.SafeDumper)):  # type: ignore[misc]
-    """Writes every value in place, without anchors, as fast as the library can."""
-
-    def ignore_aliases(self, data: object) -> bool:
-        return True
-
-
-# These texts are numbers in YAML 1.2 only. The library knows 1.1, and would not quote them.
-_Dumper.add_implicit_resolver(
-    "tag:yaml.org,2002:float",
-    re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?$|0o[0-7]+$"),
-    list("-+.0123456789"),
-)
-
-
-def write_yaml(document: object, stream: TextIO, *, is_unicode: bool) -> None:
-    """Write one document, with its keys in their present order."""
-    yaml.dump(
-        document,
-        stream,
-        Dumper=_Dumper,
-        default_flow_style=False,
-        sort_keys=False,
-        allow_unicode=is_unicode,
-    )

@@ -24,8 +24,8 @@ from meshswarm.model.entry import STATUS
 from meshswarm.model.node import Node
 from meshswarm.model.task import Task
 from meshswarm.store.command_access import Touched, check_stacks, stack_of
-from meshswarm.store.guards.own_stacks import stack_of_trial
 from meshswarm.store.guards.powers import check_entering
+from meshswarm.store.guards.restores import stack_of_trial
 from meshswarm.store.view import View
 
 USERS = frozenset({PeerRole.CLIENT, PeerRole.MANAGER})

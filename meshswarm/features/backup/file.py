@@ -19,24 +19,24 @@ from typing import BinaryIO
 from attrs import Factory, frozen
 from nacl.bindings import crypto_secretstream as sodium
 from nacl.exceptions import CryptoError
-from nacl.public import PublicKey, SealedBox
+lazy from nacl.public import PublicKey, SealedBox
 
 from meshswarm.cluster.consensus.state_hash import DIGEST_BYTES
-from meshswarm.cluster.journal.journal import Journal, JournalWrite
-from meshswarm.cluster.manager_node import Identity
-from meshswarm.cluster.members.recovery import written
-from meshswarm.cluster.snapshots.files import write_snapshot
 from meshswarm.errors import Corrupt, Invalid
 from meshswarm.features.backup.keys import BackupSecret, Keys, Lock, keys_of
 from meshswarm.formats import codec
 from meshswarm.ids import ClusterId, Index, Term
-from meshswarm.mesh.keys import raw
-from meshswarm.model.member import MemberRole
-from meshswarm.pacing import wall_clock
-from meshswarm.raft.types import ConfState, Entry, HardState, SnapshotMeta
-from meshswarm.store.commands import encode_command
-from meshswarm.store.log_entry import LogEntry
-from meshswarm.store.topics.members import BeginAnew, NewMember
+lazy from meshswarm.cluster.journal.journal import Journal, JournalWrite
+lazy from meshswarm.cluster.manager_node import Identity
+lazy from meshswarm.cluster.members.recovery import written
+lazy from meshswarm.cluster.snapshots.files import write_snapshot
+lazy from meshswarm.mesh.keys import raw
+lazy from meshswarm.model.member import MemberRole
+lazy from meshswarm.pacing import wall_clock
+lazy from meshswarm.raft.types import ConfState, Entry, HardState, SnapshotMeta
+lazy from meshswarm.store.commands import encode_command
+lazy from meshswarm.store.log_entry import LogEntry
+lazy from meshswarm.store.topics.members import BeginAnew, NewMember
 
 MAGIC = b"meshbak1"
 

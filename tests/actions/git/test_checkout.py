@@ -9,7 +9,7 @@ import tarfile
 import pytest
 
 from meshswarm.actions.builds.context import dockerfile_of, pack
-from meshswarm.actions.git.checkout import fingerprint
+from meshswarm.actions.git.reading import fingerprint
 from meshswarm.errors import Invalid
 from meshswarm.model.git import reason_of
 from tests.actions.git.checkouts import LARGE, Link, checkout, load, web
@@ -238,7 +238,7 @@ def test_files_that_only_fill_a_volume_get_a_warning(root, mode, name, count):
 
 @pytest.mark.slow
 def test_reading_a_stack_loads_no_client():
-    code = "from meshswarm.actions.git import checkout; import sys; print(*sys.modules)"
+    code = "from meshswarm.actions.git import checkout, reading; import sys; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     assert set() == {"zmq", "docker", "meshswarm.client"} & set(modules)
 

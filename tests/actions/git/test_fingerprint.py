@@ -7,7 +7,7 @@ import attrs
 import pytest
 import yaml
 
-from meshswarm.actions.git.checkout import fingerprint
+from meshswarm.actions.git.reading import fingerprint
 from meshswarm.errors import Unavailable
 from meshswarm.formats.sops_files import identity_of, recipient_of
 from meshswarm.model.service import TaskSpec

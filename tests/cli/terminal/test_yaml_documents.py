@@ -6,7 +6,7 @@ import pytest
 import yaml
 from ruamel.yaml import YAML
 
-from meshswarm.cli.terminal.output import write_yaml
+from meshswarm.cli.terminal.yaml_documents import write_yaml
 
 TEXTS = ["1e3", "0o17", "017", "yes", "null", "~", "12", "1.5", "1:30", "0x1F", "2026-12-18", "<<"]
 TEXTS += ["", " a", "a: b", "a #b", "- a", "*a", "&a", "!a", "%a", "@a", "two\nlines\n", "ü", ".5"]

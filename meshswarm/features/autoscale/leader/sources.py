@@ -1,16 +1,13 @@
 """Measure the load of services from their tasks' usage, a command or Prometheus."""
 
 import asyncio
-import json
 import math
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from urllib.parse import urlencode
 
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.cluster.outbound.http_client import FAILURES, TooLarge, failure_of, request
-from meshswarm.errors import Invalid, MeshswarmError, Unavailable
+from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.autoscale.decide.needs import (
     KEPT_SAMPLES,
     Sample,
@@ -24,10 +21,8 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import NodeLink
-from meshswarm.model.alert import webhook_of
 from meshswarm.model.autoscale import (
     COMMAND_METHOD,
-    MAX_ANSWER_BYTES,
     MAX_ASKED_TASKS,
     NUMBER_S,
     USAGE_METHOD,
@@ -45,6 +40,7 @@ from meshswarm.model.service import Service
 from meshswarm.model.task import Task
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
+lazy from meshswarm.features.autoscale.leader.prometheus import query
 
 ANSWER_S = USAGE_S + 1.0
 """How long a node may take to answer."""
@@ -251,8 +247,6 @@ def _measures(
     )
 
 
-# --- asking many nodes or servers, within limits of number and time -------------------------------
-
 Reach = Callable[[NodeId], Awaitable[NodeLink]]
 
 MAX_QUESTIONS = 32
@@ -296,55 +290,3 @@ class FanOut[K]:
         self._left_out = {key for key in keys if key not in answers and key not in failures}
         late = f"other measurements took all of {ROUND_S:g} s"
         return answers, failures | dict.fromkeys(self._left_out, late)
-
-
-# --- one instant query to Prometheus --------------------------------------------------------------
-# The format is that of "HTTP API" in the documentation of Prometheus. Redirects and proxies are not
-# used.
-
-PATH = "/api/v1/query"
-
-
-async def query(url: str, text: str) -> str:
-    """Return the query's one value as text. Raises `Unavailable` with the reason."""
-    parameters = urlencode({"query": text, "timeout": f"{NUMBER_S:g}s"})
-    try:
-        server = webhook_of(f"{url.rstrip('/').removesuffix(PATH)}{PATH}?{parameters}")
-        headers = {"Accept": "application/json"}
-        status, body = await request(server, headers, most_bytes=MAX_ANSWER_BYTES)
-    except Invalid:
-        raise Unavailable("the URL of Prometheus is not valid") from None
-    except TooLarge:
-        limit = f"{MAX_ANSWER_BYTES >> 10} KiB"
-        raise Unavailable(f"the answer is larger than {limit}; ask for one number") from None
-    except FAILURES as error:
-        raise Unavailable(failure_of(error, "Prometheus")) from error
-    return _value_of(status, body)
-
-
-def _value_of(status: int, body: bytes) -> str:
-    """Return the one value of an answer. No reason quotes an answer that is not Prometheus's."""
-    if 300 <= status < 400:
-        raise Unavailable(f"Prometheus answered {status}, and redirects are not followed")
-    try:
-        answer = json.loads(body)
-    except ValueError, RecursionError:
-        answer = None
-    match answer:
-        case {"status": "error", "errorType": str(), "error": str() as error}:
-            said = "".join(filter(str.isprintable, error[:200]))
-            raise Unavailable(f"Prometheus refused the query: {said}")
-        case {"status": "success", "data": {"resultType": kind, "result": result}} if status == 200:
-            return _single(kind, result)
-    raise Unavailable(f"the server answered {status}, and not as Prometheus does")
-
-
-def _single(kind: object, result: object) -> str:
-    match kind, result:
-        case ("scalar", [_, str() as value]) | ("vector", [{"value": [_, str() as value]}]):
-            return value
-        case "vector", []:
-            raise Unavailable("the query matches no series; if that means 0, add `or vector(0)`")
-        case "vector", [_, _, *more]:
-            raise Unavailable(f"the query gives {len(more) + 2} series; put it into `sum(...)`")
-    raise Unavailable("the query gives a range, a text or a histogram instead of one number")
