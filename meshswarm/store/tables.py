@@ -85,12 +85,12 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.HELD_VOLUMES: PlainTable("volume", "HeldVolumes", attrgetter("key")),
     Table.MEMBERS: PlainTable("member", "Member", attrgetter("id")),
     Table.JOIN_TOKENS: PlainTable("member", "JoinToken", attrgetter("id")),
-    Table.CLUSTER_LOCKS: PlainTable("cluster_lock", "ClusterLock", attrgetter("key_id")),
+    Table.CLUSTER_LOCKS: PlainTable("cluster", "ClusterLock", attrgetter("key_id")),
     Table.NETWORKS: PlainTable("network", "Network", attrgetter("name")),
     Table.HTTP_ENTRIES: PlainTable("entry", "HttpEntry", _constant("entry", "ENTRY")),
     Table.CERTIFICATES: PlainTable("entry", "Certificate", attrgetter("name")),
     Table.CREDENTIALS: PlainTable("credential", "Credential", attrgetter("id")),
-    Table.DOCKER_SWARMS: PlainTable("docker_swarm", "DockerSwarm", attrgetter("name")),
+    Table.DOCKER_SWARMS: PlainTable("docker_objects", "DockerSwarm", attrgetter("name")),
     Table.REGISTRY_LOGINS: PlainTable("registry", "RegistryLogin", attrgetter("host")),
     Table.IMAGES: PlainTable("image", "Image", attrgetter("digest")),
     Table.VOLUME_TRANSFERS: PlainTable("volume_transfer", "VolumeTransfer", attrgetter("id")),
@@ -109,12 +109,12 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.BACKUP_PLANS: PlainTable("backup", "BackupPlan", _constant("backup", "PLAN")),
     Table.BACKUPS: PlainTable("backup", "Backup", attrgetter("id")),
     Table.RESTORES: PlainTable("backup", "Restore", attrgetter("id")),
-    Table.LAST_WORDS: PlainTable("last_words", "LastWords", attrgetter("task.id")),
+    Table.LAST_WORDS: PlainTable("kept_logs", "LastWords", attrgetter("task.id")),
     Table.GIT_SOURCES: PlainTable("git", "GitSource", attrgetter("name")),
     Table.GIT_STACKS: PlainTable("git", "GitStack", attrgetter("name")),
     Table.OBSERVATIONS: PlainTable("vitals", "Observation", attrgetter("service_id")),
     Table.CLUSTER_DEFAULTS: PlainTable(
-        "cluster_defaults", "ClusterDefaults", _constant("cluster_defaults", "DEFAULTS")
+        "cluster", "ClusterDefaults", _constant("cluster", "DEFAULTS")
     ),
 }
 """Add a new table at the end, since snapshots contain its position. It also needs a line in
