@@ -13,42 +13,42 @@ from typing import Any
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.backups import copies, restoring, running
 from meshswarm.actions.child import Caller, Order, connected, send, serve
 from meshswarm.actions.events import Event, Notice, Progress, Tell, info, warn
-from meshswarm.actions.simulation import lags_of, question_of, state_and_managers
-from meshswarm.actions.stacks.verdicts import verdicts_of
 from meshswarm.answers import Answer
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid, first_of
-from meshswarm.forecast.forecast import Forecast, forecast
-from meshswarm.forecast.serving_chart import NOBODY, SlotRow, slot_rows
 from meshswarm.formats import codec
 from meshswarm.formats.generated_code import cached_methods
 from meshswarm.pacing.wall_clock import now_ms
-from meshswarm.reports.plain import plain
-from meshswarm.reports.verdict import Verdict
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions import jobs
+lazy from meshswarm.actions.backups import copies, restoring, running
 lazy from meshswarm.actions.git import sources
 lazy from meshswarm.actions.logs.choice import services_of
 lazy from meshswarm.actions.logs.order import Line
 lazy from meshswarm.actions.logs.read import LogRequest, read_logs
 lazy from meshswarm.actions.nodes.availability import set_availability
 lazy from meshswarm.actions.services import verbs
+lazy from meshswarm.actions.simulation import lags_of, question_of, state_and_managers
 lazy from meshswarm.actions.stacks import rollback
 lazy from meshswarm.actions.stacks.deploy import deploy as deploy_stack
 lazy from meshswarm.actions.stacks.dry_run import PlannedService
 lazy from meshswarm.actions.stacks.dry_run import plan as plan_stack
 lazy from meshswarm.actions.stacks.prepare import Choices
+lazy from meshswarm.actions.stacks.verdicts import verdicts_of
 lazy from meshswarm.actions.standby import takeovers
 lazy from meshswarm.actions.volumes.survey import forget
 lazy from meshswarm.actions.waiting.lines import Lines
 lazy from meshswarm.actions.waiting.wait import LINES_MAX
 lazy from meshswarm.compose.load import UNNAMED, Loaded, load_pasted
+lazy from meshswarm.forecast.forecast import Forecast, forecast
+lazy from meshswarm.forecast.serving_chart import NOBODY, SlotRow, slot_rows
 lazy from meshswarm.formats.wording import count
 lazy from meshswarm.model.node import Availability
 lazy from meshswarm.reports.explain.ways_out import outage_of
+lazy from meshswarm.reports.plain import plain
+lazy from meshswarm.reports.verdict import Verdict
 lazy from meshswarm.reports.wording import node_name
 
 
