@@ -24,6 +24,8 @@ class ClusterSettings:
     beat_ms: int = 1_000
     """The time between two heartbeats of an agent, and between two reports among managers."""
     liveness: LivenessPolicy = LivenessPolicy()
+    restart_ms: int = 60_000
+    """The absence that this node announces when it stops. The manager only reports it."""
     """How the leader decides that nodes are suspect or down."""
     forget_ms: int = 0
     """After how much time dead workers are forgotten. 0 means never."""

@@ -55,7 +55,7 @@ def manager_status(
         "applied_index": status.applied,
         "heartbeat_ms": settings.heartbeat_ms,
         "election_timeout_ms": settings.election_timeout_ms,
-        "liveness": asdict(settings.liveness),
+        "liveness": asdict(settings.liveness) | {"restart_ms": settings.restart_ms},
         "unfit_because": journal.disk.trouble or driver.fitness.unfit_because,
         "recovering": status.recovering,
         "voters": {voter: known_as(voter) for voter in status.conf.voters},

@@ -57,6 +57,7 @@ def cluster_settings_of(settings: Settings) -> ClusterSettings:
         snapshot_bytes_per_s=raft.snapshot_bytes_per_s,
         min_free_bytes=settings.store.min_free_bytes,
         beat_ms=liveness.beat_ms,
+        restart_ms=liveness.restart_ms,
         liveness=LivenessPolicy(
             suspect_ms=liveness.suspect_ms,
             down_ms=liveness.down_ms,

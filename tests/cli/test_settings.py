@@ -117,7 +117,7 @@ def test_every_setting_of_a_manager_reaches_it(tmp_path: Path, section: str) -> 
     usual = load(tmp_path, LEAST)
     values = attrs.asdict(getattr(usual, section))
     values.pop("shallow_sleep", None)  # accepted without effect
-    for name in ("restart_ms", "shutdown_ms", "reboot_ms"):  # the node that stops reads these
+    for name in ("shutdown_ms", "reboot_ms"):  # the node that stops reads these itself
         values.pop(name, None)
     # Numbers one more than usual: in range, and in the order that they must have.
     wanted = {name: not value if value is True else value + 1 for name, value in values.items()}
