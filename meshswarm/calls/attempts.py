@@ -320,8 +320,8 @@ class ManagerCalls:
 
 # --- the tables that the managers know ------------------------------------------------------------
 
-MARKS = frozendict(knows_fetched=True, knows_vitals=True, knows_problems=True)
-"""Part of each request for rows. Without it, managers take the client for one before 0.6."""
+MARKS = frozendict(knows_fetched=True, knows_vitals=True, knows_problems=True, release="0.7")
+"""Part of each request for rows. Clients of 0.6 send all but `release`, and older ones fewer."""
 
 
 class KnownTables:

@@ -1,8 +1,8 @@
-"""List what this release adds to logs and snapshots, and keep that from older managers."""
+"""List what this release adds to logs and snapshots, and keep that from older programs."""
 
 from collections.abc import Mapping, Sequence
 from enum import Enum
-from typing import Any
+from typing import Any, cast
 
 import attrs
 from attrs import Factory, evolve, frozen
@@ -121,6 +121,11 @@ def known_to(command: Command, late: Behind, news: News = NEWS) -> Command | Non
             "shows all versions",
         )
     return known_part
+
+
+def without_news[T](value: T) -> T:
+    """Return the value as a program of the last release can decode it."""
+    return cast(T, _without(value, NEWS))
 
 
 def _without(value: Any, news: News) -> Any:

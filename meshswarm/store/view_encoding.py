@@ -1,7 +1,7 @@
 """Encode views in slices, so that a large view can be written and read a little at a time."""
 
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from meshswarm.formats import codec
@@ -55,12 +55,14 @@ _LENGTH = struct.Struct(">I")
 _ARRAY = struct.Struct(">BI")
 
 
-def view_slices(view: View, tables: frozenset[Table] | None = None) -> Iterator[bytes]:
+def view_slices(
+    view: View, tables: frozenset[Table] | None = None, shown: Callable[[Any], Any] | None = None
+) -> Iterator[bytes]:
     """Yield the view in slices of canonical bytes: equal views give equal slices.
 
     With `tables`, the slices contain these tables alone, and no client sessions. The first slice
     has the position of the view and the number of rows. Each other slice has rows of one table,
-    sorted by key.
+    sorted by key. If `shown` is given, it changes each row before the row is encoded.
     """
     forgotten_at = int(view.forgotten_at) if tables is None else 0
     position = [int(view.index), int(view.term), view.clock_ms, forgotten_at]
@@ -75,7 +77,7 @@ def view_slices(view: View, tables: frozenset[Table] | None = None) -> Iterator[
         rows: list[bytes] = []
         size = 0
         for row in _sorted_rows(view, table):
-            rows.append(codec.encode(row))
+            rows.append(codec.encode(shown(row) if shown else row))
             size += len(rows[-1])
             if size >= SLICE_BYTES:
                 yield _slice(number, rows)

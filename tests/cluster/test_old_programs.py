@@ -1,6 +1,7 @@
-"""Nodes and clients before release 0.6 are refused, with the way to upgrade them."""
+"""Nodes and clients before release 0.6 are refused, and clients of 0.6 keep working."""
 
 import pytest
+from attrs import evolve
 
 from meshswarm.client import connected
 from meshswarm.cluster.members.join_token import TokenContent
@@ -10,12 +11,14 @@ from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import Lane, Peer, PeerRole
 from meshswarm.mesh.requests import Reply
+from meshswarm.model.network import Wire
 from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.model.roster import JoinRequest
 from meshswarm.node import joining
 from meshswarm.node.start import refuse_old_managers
 from meshswarm.store.assignments import SessionHello
 from meshswarm.store.commands import RegisterNode, encode_command
+from meshswarm.store.view import Table
 from tests.support.managers import managers
 from tests.support.patience import PATIENCE_S
 
@@ -106,6 +109,21 @@ async def test_a_client_before_0_6_is_told_to_upgrade(tmp_path, call, body):
             with pytest.raises(Denied, match="upgrade meshswarm on this machine"):
                 await client.call(Lane.DATA, call, of_0_5)
             assert (await client.call(Lane.DATA, call, of_0_5 | {"knows_problems": True})).payloads
+
+
+async def test_a_client_of_0_6_gets_rows_without_the_attributes_that_it_lacks(tmp_path):
+    of_0_6 = {"knows_fetched": True, "knows_vitals": True, "knows_problems": True}
+    bodies = {"read": {"tables": ["nodes"]}, "rows": {"keys": [["nodes", WORKER.id]]}}
+    described = NodeDescription(meshswarm_version="0.7.0", wire=Wire(lacks_wireguard=True))
+    async with managers(tmp_path, 1, clients=(CLIENT, WORKER)) as cluster:
+        leader = await cluster.leads()
+        await leader.propose(evolve(registration("0.7.0"), description=described))
+        async with connected(CLIENT_KEYS, name="ops", managers=[leader.peer]) as client:
+            assert (await client.read(Table.NODES)).nodes[WORKER.id].description == described
+            for call, body in bodies.items():
+                reply = await client.call(Lane.DATA, call, body | of_0_6)
+                assert b"0.7.0" in b"".join(reply.payloads)
+                assert b"lacks_wireguard" not in b"".join(reply.payloads)
 
 
 async def test_a_host_of_an_earlier_release_joins_only_as_a_worker(tmp_path):

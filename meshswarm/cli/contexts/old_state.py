@@ -6,6 +6,7 @@ from typing import Any
 import typer
 
 from meshswarm.answers import FileRow
+from meshswarm.calls.attempts import MARKS
 from meshswarm.cli.terminal.messages import say
 from meshswarm.client import Client
 from meshswarm.formats.wording import age
@@ -33,7 +34,7 @@ class OldState:
 
         Raises `Unavailable` if no manager answers.
         """
-        body = {"tables": [table.value for table in tables or Table]}
+        body = {"tables": [table.value for table in tables or Table], **MARKS}
         chunks = self._client.chunks(Lane.DATA, "read.old", lambda: body, resume=False)
         async with aclosing(chunks) as found:
             manager = (await anext(found)).body

@@ -33,6 +33,7 @@ from meshswarm.store.guards.variables import readable_delta, readable_view
 from meshswarm.store.handlers.files import listing
 from meshswarm.store.log_entry import Request as Name
 from meshswarm.store.log_entry import request_of
+from meshswarm.store.news import without_news
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.members import RemoveMember
 from meshswarm.store.topics.nodes import (
@@ -235,10 +236,10 @@ class RpcHandlers:
         """Return a copy of the tables, or tell the client to stream a large one."""
         tables = visible(request.peer, _tables(request.body))
         _refuse_old_client(request)
-        view = readable_view(await self._current(tables), request.peer.access, tables)
+        view = await self._current(tables)
         if Table.TASKS in tables and len(view.tasks) > MAX_READ_TASKS:
             return Reply({"stream": True})
-        parts = [part async for part in self._copied(view, tables)]
+        parts = [part async for part in self._copied(view, tables, request)]
         return Reply(None, in_parts(b"".join(parts)))
 
     async def _read_old(self, request: Request) -> AsyncIterator[Chunk]:
@@ -247,7 +248,7 @@ class RpcHandlers:
         if not view.index:  # a new or wiped disk says nothing about the cluster
             raise Unavailable(f"{self._name} has no data yet")
         yield Chunk(self._name)
-        async for part in self._copied(readable_view(view, request.peer.access, tables), tables):
+        async for part in self._copied(view, tables, request):
             yield Chunk(None, (part,))
 
     async def _rows(self, request: Request) -> Reply:
@@ -295,8 +296,7 @@ class RpcHandlers:
     ) -> AsyncGenerator[Chunk]:
         """Yield the pieces that bring a watcher's copy up to this view."""
         if keys is None:
-            readable = readable_view(view, request.peer.access, tables)
-            async for part in self._copied(readable, tables):
+            async for part in self._copied(view, tables, request):
                 yield Chunk(["copy", False], (part,))
             yield Chunk(["copy", True])
             return
@@ -310,13 +310,16 @@ class RpcHandlers:
             yield _delta(_delta_for(request, view, last, tables), is_whole=True)
             await asyncio.sleep(GATHER_S)
 
-    async def _copied(self, view: View, tables: frozenset[Table]) -> AsyncIterator[bytes]:
-        """Yield a copy of the tables, a few milliseconds of work in each turn of the event loop.
+    async def _copied(
+        self, view: View, tables: frozenset[Table], request: Request
+    ) -> AsyncIterator[bytes]:
+        """Yield the peer's copy of the tables, a few milliseconds of work in each turn of the loop.
 
         Large tables take seconds, and a leader has other work meanwhile.
         """
         await self._turns.next()
-        for part in view_slices(view, tables):
+        readable = readable_view(view, request.peer.access, tables)
+        for part in view_slices(readable, tables, None if _is_current(request) else without_news):
             yield framed(part)
             await self._turns.next()
 
@@ -355,11 +358,17 @@ def _refuse_old_client(request: Request) -> None:
         raise Denied("this client is too old for the cluster: upgrade meshswarm on this machine")
 
 
+def _is_current(request: Request) -> bool:
+    """Return whether the client can decode what this release adds to the rows."""
+    return isinstance(request.body, dict) and "release" in request.body
+
+
 def _delta_for(
     request: Request, view: View, keys: Iterable[Key], tables: frozenset[Table]
 ) -> Delta:
-    """Return the delta of these rows as the peer may read it."""
-    return readable_delta(delta_of(view, keys, tables), view, request.peer.access)
+    """Return the delta of these rows as the peer may read it, and can."""
+    delta = readable_delta(delta_of(view, keys, tables), view, request.peer.access)
+    return delta if _is_current(request) else without_news(delta)
 
 
 def _delta(delta: Delta, *, is_whole: bool) -> Chunk:
