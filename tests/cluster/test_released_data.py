@@ -233,7 +233,7 @@ def test_a_restore_leaves_alone_what_an_uninstall_has_left(backup, tmp_path, mon
         raise Conflict("the disk is full")
 
     with monkeypatch.context() as patch:
-        patch.setattr("meshswarm.features.backup.file.restore", fail)
+        patch.setattr("meshswarm.cli.backup.cluster_backup.restore_state", fail)
         assert 6 == main(["cluster", "restore", backup, *place, *node])
     assert left == sorted(path for path in data.rglob("*") if path.is_file())
     assert 0 == main(["cluster", "restore", backup, *place, *node])
