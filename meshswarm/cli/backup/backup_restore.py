@@ -45,6 +45,8 @@ from meshswarm.cli.nodes.new_node import (
     start_detached,
 )
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Options, Output, Timeout, options_of
+from meshswarm.errors import Conflict
+from meshswarm.formats.wording import count, span, utc_time
 from meshswarm.pacing import wall_clock
 lazy from meshswarm.actions.backups import rebuilding
 lazy from meshswarm.actions.backups.rebuilding import saved_state
@@ -60,9 +62,7 @@ lazy from meshswarm.cli.terminal.progress import printing
 lazy from meshswarm.contexts import named
 lazy from meshswarm.contexts.files import named_contexts, named_folder
 lazy from meshswarm.contexts.line import context_in
-lazy from meshswarm.errors import Conflict
 lazy from meshswarm.features.backup.keys import BackupSecret
-lazy from meshswarm.formats.wording import count, span, utc_time
 lazy from meshswarm.model.backup_messages import Repository
 lazy from meshswarm.settings import load_settings
 lazy from meshswarm.store.lookups.backups import RESUME, is_held

@@ -11,24 +11,24 @@ from typing import Annotated
 import typer
 from attrs import frozen
 
+from meshswarm.answers import Answer, ManagerStatus
 from meshswarm.cli.nodes.node_home import settings_file
 from meshswarm.cli.terminal.arguments import ThisNode
 from meshswarm.cli.terminal.messages import say
 from meshswarm.cli.terminal.options import Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import show_document
+from meshswarm.errors import Conflict, Denied, Invalid
+from meshswarm.formats.wording import age, count, listed
 from meshswarm.node.lifecycle import stored_state
 from meshswarm.node.part_settings import identity_of, membership_of, own_keys
 from meshswarm.pacing.wall_clock import now_ms
-lazy from meshswarm.answers import Answer, ManagerStatus
 lazy from meshswarm.cli.terminal.pasted_argument import payload_of
 lazy from meshswarm.client import connected
 lazy from meshswarm.cluster.manager_node import Identity, Restored
 lazy from meshswarm.cluster.members import recovery
 lazy from meshswarm.cluster.members.membership import Membership
 lazy from meshswarm.cluster.members.recovery import Survivor
-lazy from meshswarm.errors import Conflict, Denied, Invalid
 lazy from meshswarm.formats.pasted_line import UNLOCK_KEY
-lazy from meshswarm.formats.wording import age, count, listed
 lazy from meshswarm.mesh.keys import KeyPair
 lazy from meshswarm.model.node import NodeRole
 lazy from meshswarm.node.datadir import DataDir

@@ -9,8 +9,6 @@ from typing import Annotated
 import typer
 
 from meshswarm.actions.events import Tell
-from meshswarm.actions.nodes.availability import move_tasks
-from meshswarm.actions.waiting.wait import TABLES
 from meshswarm.answers import Answer, leader_of
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.lazy import defer
@@ -34,11 +32,8 @@ from meshswarm.cli.terminal.options import (
     options_of,
 )
 from meshswarm.cli.terminal.output import Column, Listing, show, show_document
-from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
-from meshswarm.control.scheduling.rebalance import Shift
-from meshswarm.control.scheduling.rebalance import plan as planned_shifts
 from meshswarm.model.node import Availability
 from meshswarm.model.task import Task
 from meshswarm.pacing.wall_clock import now_ms
@@ -46,9 +41,13 @@ from meshswarm.reports.managers import votes_of
 from meshswarm.reports.plain import plain
 from meshswarm.settings import load_settings
 from meshswarm.store.view import Table, View
-lazy from meshswarm.actions.nodes.availability import relabel, set_availability
+lazy from meshswarm.actions.nodes.availability import move_tasks, relabel, set_availability
+lazy from meshswarm.actions.waiting.wait import TABLES
 lazy from meshswarm.cli.services.update import spec_edits
+lazy from meshswarm.cli.terminal.progress import act
 lazy from meshswarm.compose.attributes import parse_text
+lazy from meshswarm.control.scheduling.rebalance import Shift
+lazy from meshswarm.control.scheduling.rebalance import plan as planned_shifts
 lazy from meshswarm.node import lifecycle as node
 lazy from meshswarm.node.process_files import die_with_parent
 

@@ -12,7 +12,8 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperCommand, TyperOption
 
-from meshswarm.actions.services import names, one_off
+from meshswarm.actions.events import warn
+from meshswarm.actions.services import names
 from meshswarm.actions.task_selector import label, running_task
 from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.cli.contexts.connection import ask
@@ -22,11 +23,13 @@ from meshswarm.cli.terminal.complete import complete_task
 from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import options_of
 from meshswarm.client import Client
+from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.mesh.peers import Lane
 from meshswarm.model.pipe import PipeKind, PipeRequest
+from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Task
 from meshswarm.store.view import Table, View
-lazy from meshswarm.actions.events import warn
+lazy from meshswarm.actions.services import one_off
 lazy from meshswarm.actions.stacks.folder import find_folder
 lazy from meshswarm.actions.stacks.prepare import Choices
 lazy from meshswarm.actions.stacks.project import find_project, load_with
@@ -34,8 +37,6 @@ lazy from meshswarm.actions.stacks.selection import selected
 lazy from meshswarm.compose.convert.files import Content
 lazy from meshswarm.compose.load import Loaded
 lazy from meshswarm.compose.project import Project
-lazy from meshswarm.errors import Conflict, MeshswarmError, NotFound
-lazy from meshswarm.model.service import RuntimeKind
 
 TABLES = (*names.TABLES, Table.TASKS, Table.NODES)
 
