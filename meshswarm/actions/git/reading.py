@@ -14,7 +14,7 @@ from meshswarm.actions.builds.context import sources_of
 from meshswarm.actions.git.checkout import (
     load_folder,
 )
-from meshswarm.actions.stacks.folder_sending import FolderArchive
+from meshswarm.actions.stacks.folder_archive import FolderArchive
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.model.build import Recipe

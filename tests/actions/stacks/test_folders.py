@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.stacks import folder_sending
+from meshswarm.actions.stacks import folder_archive, folder_sending
 from meshswarm.actions.stacks.contents import trial_commands
 from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.dry_run import dry_run
@@ -236,13 +236,13 @@ async def test_a_folder_that_cannot_be_read_is_refused_only_while_it_is_needed(
     async with running(tmp_path) as cluster:
         cluster.write("data/1")
         with monkeypatch.context() as denied:
-            denied.setattr(folder_sending, "_open", refuse)
+            denied.setattr(folder_archive, "_open", refuse)
             refusal = (await cluster.plan()).refused
         assert "./data cannot be read whole" in refusal.message
         assert "sudo" in refusal.hint
         await cluster.deploy()
         await cluster.start()
-        monkeypatch.setattr(folder_sending, "_open", refuse)
+        monkeypatch.setattr(folder_archive, "_open", refuse)
         monkeypatch.setattr("meshswarm.actions.stacks.project._below", refuse)
         assert "unchanged" == (await cluster.deploy())["shop_db"]
 
