@@ -110,7 +110,7 @@ def test_a_full_pool_leaves_further_networks_within_their_hosts() -> None:
 
 
 def test_a_full_network_gives_no_further_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(network, "MAX_ADDRESSED_TASKS", 3)
+    monkeypatch.setattr("meshswarm.store.handlers.networks.MAX_ADDRESSED_TASKS", 3)
     monkeypatch.setattr(network, "MAX_ADDRESSED_SERVICES", 1)
     view = put(wired(PLAIN), member("a", "x", replicas=4), member("b", "x"))
     assert (5, 3) == (len(view.tasks), len(view.addresses["x"]))
