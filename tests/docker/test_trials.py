@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshswarm.agent.runtimes.docker.containers import limits, trials
+from meshswarm.agent.runtimes.docker.containers import trials
 from meshswarm.errors import Unavailable
 from meshswarm.model.network import NetworkUse, Port
 from meshswarm.model.volume import Mount, MountKind
@@ -53,7 +53,7 @@ async def test_a_missing_device_is_found_although_the_engine_looks_only_at_the_s
 
 
 async def test_an_image_of_another_architecture_needs_an_emulator(ground, monkeypatch, tmp_path):
-    monkeypatch.setattr(limits.platform, "machine", lambda: "s390x")
+    monkeypatch.setattr(trials.platform, "machine", lambda: "s390x")
     monkeypatch.setattr(trials, "EMULATORS", tmp_path)
     assert "and this node is s390x" in await obstacle(ground, ground.spec("true"))
     (tmp_path / "qemu-x86_64").touch()
