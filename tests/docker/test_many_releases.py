@@ -79,6 +79,7 @@ def census(settings, registry):
     for root in (data_dir, home_of(settings.agent.files_dir) / settings.me.id):
         for folder, folders, files in os.walk(root):
             if not (inner := os.path.relpath(folder, root)).startswith(OWN_LIMITS):
+                folders[:] = [name for name in folders if name not in OWN_LIMITS]  # made by timers
                 found[f"{root.name}/{inner.partition('/')[0]}"] += len(folders) + len(files)
     found["containers"] = len(api.containers(all=True, filters=ours))
     found["volumes"] = len(api.volumes(filters=ours)["Volumes"] or ())
