@@ -176,8 +176,21 @@ class MemberChanges:
         """Wait until a new leader has added the peers of the settings file, or has had its time.
 
         Otherwise a client would be told that these nodes and clients do not exist, and a newcomer
-        could take one of their names.
+        could take one of their names. Raises `Unavailable` while the default standby is missing,
+        since a deploy would leave its data without a copy.
         """
+        await self._peers_imported()
+        if self._lacks_default():
+            self._driver.feed.wake(Table.MEMBERS)
+            raise Unavailable(
+                "the leader has not stored its default standby yet",
+                hint="try again; `meshswarm cluster status` shows what holds the leader up",
+            )
+
+    def _lacks_default(self) -> bool:
+        return self._standby_by_default and not self._driver.feed.view.cluster_defaults
+
+    async def _peers_imported(self) -> None:
         feed, now = self._driver.feed, asyncio.get_running_loop().time
         if now() >= self._import_due_s or not self._membership.lacks_peers(feed.view.members):
             return
@@ -209,7 +222,7 @@ class MemberChanges:
         view, conf = self._driver.feed.view, self._driver.core.status().conf
         self._warn_of_overruled(view)
         # The first reads wait for the members, so no deploy can miss a default that precedes them.
-        if self._standby_by_default and not view.cluster_defaults:
+        if self._lacks_default():
             await self._propose(SetDefaults(standby=True))
         unknown = self._membership.unknown_to(view.members)
         if unknown:

@@ -155,6 +155,26 @@ async def test_the_first_read_has_the_default_standby_and_a_later_choice_stays(t
         assert not protects_by_default(await manager.read())
 
 
+async def test_a_stalled_leader_shows_no_cluster_without_its_default_standby(tmp_path, monkeypatch):
+    """A deploy that saw no default would leave its data without a standby, and say nothing."""
+    may_step, step = asyncio.Event(), member_changes.MemberChanges._step
+
+    async def stalled(changes):
+        await may_step.wait()
+        return await step(changes)
+
+    monkeypatch.setattr(member_changes, "IMPORT_S", 0.0)
+    monkeypatch.setattr(member_changes.MemberChanges, "_step", stalled)
+    settings = evolve(FAST, standby_by_default=True)
+    async with managers(tmp_path, 1, settings, clients=(OPS_PEER,)) as cluster:
+        await until(lambda: cluster.leader is not None)
+        with pytest.raises(Unavailable, match="has not stored its default standby"):
+            await cluster.leader.manager_node._changes.imported()
+        async with connected(OPS, name="ops", managers=[cluster.leader.peer]) as client:
+            may_step.set()
+            assert protects_by_default(await client.read(Table.CLUSTER_DEFAULTS))
+
+
 async def test_a_printed_token_waits_for_the_first_leader(tmp_path, monkeypatch):
     monkeypatch.setattr(joining, "REFUSED_S", 0.0)
     async with managers(tmp_path) as cluster:
