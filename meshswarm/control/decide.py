@@ -20,9 +20,9 @@ from meshswarm.control.scheduling.occupancy import watch_claims
 from meshswarm.control.scheduling.schedule import explain_waiting, place
 from meshswarm.control.services.reconcile import reap, reconcile
 from meshswarm.control.stack_revisions import settle_revisions
+from meshswarm.control.standby.shapes import shape_groups
 from meshswarm.control.standby.standbys import choose_standbys
 from meshswarm.control.standby.takeovers import drive_takeovers, groups_rest
-from meshswarm.control.standby.wanted import shape_groups
 from meshswarm.control.visits import in_turn, services_promised, services_to_visit, services_waiting
 from meshswarm.control.volumes.host_volumes import note_volumes, tasks_of_forgotten
 from meshswarm.control.volumes.transfer_locks import decides_place_of_data

@@ -6,10 +6,11 @@ The work of the parts begins when that manager leads.
 from functools import partial
 
 from meshswarm.agent.agent import Agent, Work
-from meshswarm.cluster.agents import node_method
+from meshswarm.cluster.agents import registry_access
 from meshswarm.cluster.agents.node_method import NodeMethod
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.cluster.members.witness import LinkWatch, leave_if_unhealthy
+from meshswarm.cluster.members.leader_choice import leave_if_unhealthy
+from meshswarm.cluster.members.witness import LinkWatch
 from meshswarm.features.alerts.leader.notifier import Notifier
 from meshswarm.features.autoscale import agent as autoscale
 from meshswarm.features.autoscale.leader.autoscaler import Autoscaler
@@ -120,7 +121,7 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
 
 METHODS: dict[str, NodeMethod] = {
     trial.METHOD: NodeMethod(need=Need(AccessRole.ADMIN, "trying the overlay")),
-    **node_method.METHODS,
+    **registry_access.METHODS,
     **autoscale.METHODS,
     **backup.METHODS,
     **builds.METHODS,

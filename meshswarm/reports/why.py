@@ -14,10 +14,10 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.beside import next_beside
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fit, fits
 from meshswarm.control.scheduling.loads import UNOCCUPIED, part_of
+from meshswarm.control.scheduling.low_disks import cannot_get_image
 from meshswarm.control.scheduling.max_skew import Skew, skew_of
 from meshswarm.control.scheduling.nowhere import spec_to_place
 from meshswarm.control.scheduling.occupancy import Occupancy, shortage
-from meshswarm.control.scheduling.port_clashes import cannot_get_image
 from meshswarm.control.scheduling.preempt import outranked_by
 from meshswarm.control.scheduling.priorities import immovable, priority_of
 from meshswarm.control.scheduling.schedule import place

@@ -2,8 +2,8 @@
 
 import pytest
 
-from meshswarm.model.host_data import in_effect
 from meshswarm.model.rollout import UpdateOrder
+from meshswarm.model.update_order import in_effect
 from tests.support.one_host import stack_of
 
 PORT = "ports: ['8080:80']"

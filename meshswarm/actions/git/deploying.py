@@ -27,7 +27,7 @@ from meshswarm.compose.convert.build_specs import Build
 from meshswarm.compose.convert.shared_namespaces import with_services
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, Unavailable, WaitTimedOut
-from meshswarm.features.git.decide.addresses import is_behind_another
+from meshswarm.features.git.decide.polls import is_behind_another
 from meshswarm.features.images.holders import Holders, find_holders
 from meshswarm.formats.text_codes import ENGINE_SILENT, ENGINE_STOPPED, LEAVES_DATA
 from meshswarm.formats.wording import listed

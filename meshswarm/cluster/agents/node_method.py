@@ -1,4 +1,4 @@
-"""Define `NodeMethod`, check a call against it, and say who may let a node talk to a registry."""
+"""Define `NodeMethod`, and check a call against it."""
 
 from collections.abc import Callable
 
@@ -7,8 +7,7 @@ from attrs import frozen
 from meshswarm.errors import Denied
 from meshswarm.ids import NodeId
 from meshswarm.mesh.peers import Peer, PeerRole
-from meshswarm.model.access import AccessRole, Need, check_role
-from meshswarm.model.registry import CHECK, COPIES, DIGEST, PREFETCH
+from meshswarm.model.access import Need, check_role
 from meshswarm.store.view import View
 
 
@@ -52,24 +51,3 @@ class NodeMethod:
             self.check_worker(view, call)
         elif peer.role is not PeerRole.MANAGER:
             raise Denied(f"`{call.method}` is not for the {peer.role.value} {peer.name}")
-
-
-# --- methods that let a node's engine talk to a registry ------------------------------------------
-
-
-def _check_unlimited(view: View, call: NodeCall) -> None:
-    if stacks := call.peer.access.stacks:
-        raise Denied(
-            f"a login is for all stacks, and {call.peer.name} may only change {', '.join(stacks)}",
-            hint="let an admin of the cluster run `meshswarm registry login`",
-        )
-
-
-METHODS = {
-    COPIES: NodeMethod(need=Need(AccessRole.VIEW)),
-    DIGEST: NodeMethod(),
-    PREFETCH: NodeMethod(),
-    CHECK: NodeMethod(
-        need=Need(AccessRole.DEPLOY, "logging in to a registry"), check_client=_check_unlimited
-    ),
-}

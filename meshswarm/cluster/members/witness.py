@@ -1,7 +1,11 @@
-"""Move leadership to the manager that suits it, and let a witness observe the servers."""
+"""Keep leadership away from a witness, and let the witness observe the servers' links.
+
+A witness votes and keeps the whole log, but runs no tasks. It must be able to win an election: when
+a server is lost, the witness may be the only one left with the newest entries. It then brings the
+other server up to date, and transfers leadership to it (thesis section 3.10).
+"""
 
 import asyncio
-import itertools
 import logging
 import math
 from collections.abc import Callable, Mapping
@@ -9,7 +13,6 @@ from collections.abc import Callable, Mapping
 from meshswarm.cluster.consensus.driver import Driver
 from meshswarm.cluster.consensus.proposals import Proposals
 from meshswarm.cluster.members.membership import MANAGERS, Membership
-from meshswarm.control.nodes.conditions import better_leaders
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
@@ -23,7 +26,6 @@ from meshswarm.store.view import Table, View
 
 log = logging.getLogger("meshswarm.cluster")
 
-# --- witnesses ------------------------------------------------------------------------------------
 # A witness votes and keeps the whole log, but runs no tasks. It must be able to win an election:
 # when a server is lost, the witness may be the only one left with the newest entries. It then
 # brings the other server up to date, and transfers leadership to it (thesis section 3.10).
@@ -141,22 +143,3 @@ class LinkWatch:
         except MeshswarmError:
             return math.inf
         return now() - began
-
-
-# --- a leader with a bad link ---------------------------------------------------------------------
-# Leadership moves away from such a manager, because every decision would have to cross its link.
-
-
-CHOICE_S = 1.0
-"""The time between two checks of the leader."""
-
-
-async def leave_if_unhealthy(driver: Driver, proposals: Proposals) -> None:
-    """Keep leadership on a manager that is well, until cancelled."""
-    for attempt in itertools.count():
-        await asyncio.sleep(CHOICE_S)
-        if driver.core.leads and (successors := better_leaders(driver.feed.view, driver.core.id)):
-            try:
-                await proposals.hand_over_here(successors[attempt % len(successors)])
-            except MeshswarmError as error:
-                log.warning("leadership stays on a bad link: %s", error.message)

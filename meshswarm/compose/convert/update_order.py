@@ -4,9 +4,9 @@ from attrs import evolve
 
 from meshswarm.compose.attributes.located_value import Section
 from meshswarm.entry.services import labels_of
-from meshswarm.model.host_data import may_overlap
 from meshswarm.model.rollout import UpdateOrder
 from meshswarm.model.service import ServiceSpec
+from meshswarm.model.update_order import may_overlap
 
 
 def with_usual_order(spec: ServiceSpec, deploy: Section) -> ServiceSpec:

@@ -25,11 +25,12 @@ from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import Slot, is_outdated
 from meshswarm.control.volumes.homes import home_of
 from meshswarm.control.volumes.host_volumes import shares_volume
-from meshswarm.model.host_data import data_paths, in_effect
+from meshswarm.model.host_data import data_paths
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
+from meshswarm.model.update_order import in_effect
 from meshswarm.store.lookups.vitals import awaits_answers
 from meshswarm.store.view import View
 

@@ -13,7 +13,8 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from attrs import evolve, frozen
 
 from meshswarm.control.scheduling.loads import Load, shunned_by
-from meshswarm.control.scheduling.port_clashes import cannot_get_image, taken_port
+from meshswarm.control.scheduling.low_disks import cannot_get_image
+from meshswarm.control.scheduling.port_clashes import taken_port
 from meshswarm.formats.wording import size
 from meshswarm.model.node import ARCHITECTURES, Availability, Node, NodeState
 from meshswarm.model.node_condition import ConditionKind

@@ -1,12 +1,10 @@
-"""Decide whether a node has a task's ports free, and the disk space for its image.
+"""Decide whether a task's ports are free on a node.
 
 The tasks of one service share its ingress ports. Every other use of a port excludes all others.
 """
 
 from meshswarm.control.scheduling.loads import Load, fixed_ports
-from meshswarm.model.disk_use import images_of
 from meshswarm.model.network import Port
-from meshswarm.model.node import Availability, Node
 from meshswarm.model.service import TaskSpec
 
 ANY_ADDRESS = ("", "0.0.0.0", "::")
@@ -38,14 +36,3 @@ def _clash(one: Port, other: Port) -> bool:
             or other.host_ip in ANY_ADDRESS
         )
     )
-
-
-def cannot_get_image(node: Node, spec: TaskSpec) -> bool:
-    """Return whether the node is low on disk space, and lacks an image of the task."""
-    facts = node.description
-    return bool(facts.low_disk) and any(key not in facts.images for key in images_of(spec))
-
-
-def waits_for_space(node: Node, spec: TaskSpec) -> bool:
-    """Return whether a slot waits for disk space, so as not to lose its unnamed volumes there."""
-    return node.availability is Availability.ACTIVE and cannot_get_image(node, spec)

@@ -21,7 +21,8 @@ from meshswarm.control.standby.prospects import (
     lack_of_capacity,
     lack_on_primary,
 )
-from meshswarm.control.standby.wanted import company_of, holders_of, leaders_in, volumes_in
+from meshswarm.control.standby.shapes import holders_of
+from meshswarm.control.standby.wanted import company_of, leaders_in, volumes_in
 from meshswarm.formats.text_codes import CROWDED, FAILING
 from meshswarm.ids import NodeId
 from meshswarm.model.network import MAX_ADDRESSED_TASKS

@@ -18,6 +18,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.priorities import turn_of
 from meshswarm.control.standby.candidates import STALL_MS, can_own, is_open, takers_of
 from meshswarm.control.standby.prospects import lack_of_capacity, lack_on_primary, without_capacity
+from meshswarm.control.standby.shapes import stop_in_order, stop_tasks
 from meshswarm.control.standby.standbys import (
     ANSWERING,
     cause_to_leave,
@@ -26,7 +27,7 @@ from meshswarm.control.standby.standbys import (
     stays_in_shutdown,
     users_of,
 )
-from meshswarm.control.standby.wanted import company_of, stop_in_order, stop_tasks, wishes_in
+from meshswarm.control.standby.wanted import company_of, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.text_codes import TOO_OLD
 from meshswarm.formats.wording import span

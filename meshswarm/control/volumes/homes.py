@@ -19,7 +19,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import Refusal, suits
 from meshswarm.control.scheduling.fit import misfit
 from meshswarm.control.scheduling.loads import Occupied, shunned_by
-from meshswarm.control.scheduling.port_clashes import waits_for_space
+from meshswarm.control.scheduling.low_disks import waits_for_space
 from meshswarm.control.scheduling.sidecars import sidecars_of
 from meshswarm.control.scheduling.units import single
 from meshswarm.control.standby.candidates import can_run, is_only_manager, is_open

@@ -8,7 +8,7 @@ from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.occupancy import shortage
 from meshswarm.control.scheduling.priorities import lesser
 from meshswarm.control.scheduling.units import unit_of
-from meshswarm.control.standby.wanted import stop_in_order, stop_tasks
+from meshswarm.control.standby.shapes import stop_in_order, stop_tasks
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer

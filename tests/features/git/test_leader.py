@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from meshswarm.errors import Unavailable
-from meshswarm.features.git.decide import addresses
+from meshswarm.features.git.decide import polls
 from meshswarm.features.git.leader import children
 from meshswarm.features.git.leader.children import Children
 from meshswarm.features.git.leader.keys import AGE, age_seed
@@ -166,7 +166,7 @@ async def test_a_deploy_whose_warnings_were_not_recorded_is_tried_again(tmp_path
         return await propose(self, command)
 
     monkeypatch.setattr(Poller, "_propose", failing_once)
-    monkeypatch.setattr(addresses, "FIRST_RETRY_S", 0.01)
+    monkeypatch.setattr(polls, "FIRST_RETRY_S", 0.01)
     async with following(tmp_path) as git:
         git.server.commit({SHOP: idle_stack(1, "volumes: ['./data:/data']")})
         await git.add("shop")
@@ -236,7 +236,7 @@ async def test_a_commit_leaves_data_behind_only_if_a_user_names_its_stack(tmp_pa
 
 
 async def test_drift_is_mended_unless_the_source_is_paused(tmp_path, monkeypatch):
-    monkeypatch.setattr(addresses, "MEND_AFTER_S", 0)
+    monkeypatch.setattr(polls, "MEND_AFTER_S", 0)
     async with following(tmp_path) as git:
         git.server.commit({SHOP: idle_stack()})
         await git.add("shop", mends=True)
@@ -266,7 +266,7 @@ async def test_a_newer_commit_ends_a_stuck_deploy_and_an_outage_is_waited_out(
         await deploy(*arguments)
 
     monkeypatch.setattr(Children, "deploy", unreliable)
-    monkeypatch.setattr(addresses, "FIRST_RETRY_S", 0.01)
+    monkeypatch.setattr(polls, "FIRST_RETRY_S", 0.01)
     async with following(tmp_path) as git:
         git.server.commit({SHOP: idle_stack()})
         await git.add("shop", poll_s=1)
@@ -305,7 +305,7 @@ async def test_a_stack_waits_for_the_one_before_it_and_says_why(tmp_path, monkey
     monkeypatch.setattr(Children, "deploy", late)
     monkeypatch.setattr(children, "MAX_DEPLOYS", 1)
     monkeypatch.setattr(children, "QUIET_WAIT_S", 0)
-    monkeypatch.setattr(addresses, "FIRST_RETRY_S", 0.01)
+    monkeypatch.setattr(polls, "FIRST_RETRY_S", 0.01)
     async with following(tmp_path) as git:
         file = idle_stack(1, "configs: [page]") + "configs:\n  page: "
         git.server.commit({SHOP: file + "{content: x}"})

@@ -1,4 +1,4 @@
-"""Decide about git sources: their addresses and logins, and which polls are worth a log entry."""
+"""Check the address, branch and login of a git source, before a program gets them."""
 
 import re
 from urllib.parse import unquote
@@ -6,11 +6,8 @@ from urllib.parse import unquote
 from attrs import evolve, frozen
 
 from meshswarm.errors import Invalid
-from meshswarm.formats.text_codes import OF_STACK
-from meshswarm.model.git import MAX_TEXT, GitSource, Login, LoginChange, SyncOutcome
+from meshswarm.model.git import Login, LoginChange
 from meshswarm.model.network import is_loopback
-from meshswarm.store.topics.git import Found, RecordPoll
-from meshswarm.store.view import View
 
 # --- checking an address and a branch's name before a program gets them ---------------------------
 
@@ -106,52 +103,3 @@ def _check(address: Address, change: LoginChange) -> None:
         raise Invalid("the token and the user must each be one line, the user without a colon")
     if change.ca and b"-----BEGIN CERTIFICATE-----" not in change.ca:
         raise Invalid("the file of --ca-file has no certificate in PEM format")
-
-
-# --- the results of polls, and when failed work is repeated ---------------------------------------
-
-MEND_AFTER_S = 5.0
-"""How long drift stays untouched, so that a command with several steps can end first."""
-
-DENIED_S = 60.0
-"""The least pause once a login has stopped working. Servers ban hosts that fail too often."""
-
-FIRST_RETRY_S, LAST_RETRY_S = 2.0, 300.0
-
-_NUMBERS = re.compile(r"[\d.]+")
-
-
-def is_same_reason(one: str, other: str) -> bool:
-    """Return whether two reasons differ at most in numbers, such as times and addresses."""
-    return _NUMBERS.sub("", one) == _NUMBERS.sub("", other)
-
-
-def result_of(source: GitSource, found: Found | None) -> RecordPoll:
-    """Return the command that records a poll. If a stack was not loaded, `trouble` says why."""
-    trouble = ""
-    if found is not None and found.unread:
-        name = found.unread[0]
-        trouble = (OF_STACK.format(name=name) + found.readings[name].reason)[:MAX_TEXT]
-        if source.is_read and (found.commit, found.unread) == (source.commit, source.unread):
-            found = None
-    return RecordPoll(
-        name=source.name, edition=source.edition, asked=source.asked, found=found, trouble=trouble
-    )
-
-
-def is_news(source: GitSource, poll: RecordPoll) -> bool:
-    """Return whether the poll has found a change, or somebody waits for its result."""
-    is_awaited = poll.asked > source.answered
-    return is_awaited or poll.found is not None or not is_same_reason(source.trouble, poll.trouble)
-
-
-def retry_after_s(failures: int) -> float:
-    """Return the pause after this many failures in a row."""
-    return min(LAST_RETRY_S, FIRST_RETRY_S * 2.0 ** min(failures - 1, 10))
-
-
-def is_behind_another(view: View, source: GitSource, stack: str) -> bool:
-    """Return whether a stack that the source lists before this one has yet to be deployed."""
-    names = [folder.stack for folder in source.spec.folders]
-    rows = filter(None, map(view.git_stacks.get, names[: names.index(stack)]))
-    return any(row.outcome is SyncOutcome.PENDING or row.name in source.unread for row in rows)

@@ -27,7 +27,7 @@ from meshswarm.errors import (
     Unavailable,
     WaitTimedOut,
 )
-from meshswarm.features.git.decide import addresses
+from meshswarm.features.git.decide import polls
 from meshswarm.features.git.leader.children import Children
 from meshswarm.features.git.leader.keys import opened_login
 from meshswarm.features.git.program.clone import Clone
@@ -136,13 +136,13 @@ class Poller:
         """Ask the server once, and return the seconds until the next poll."""
         pause_s = source.spec.poll_s
         try:
-            poll = addresses.result_of(source, await self._new_commit(source))
+            poll = polls.result_of(source, await self._new_commit(source))
         except MeshswarmError as error:
-            poll = evolve(addresses.result_of(source, None), trouble=reason_of(error))
+            poll = evolve(polls.result_of(source, None), trouble=reason_of(error))
             if isinstance(error, Denied) and source.commit.id:
-                pause_s = max(pause_s, addresses.DENIED_S)
-        is_recorded = not addresses.is_news(source, poll) or await self._propose(poll)
-        return pause_s if is_recorded else addresses.FIRST_RETRY_S
+                pause_s = max(pause_s, polls.DENIED_S)
+        is_recorded = not polls.is_news(source, poll) or await self._propose(poll)
+        return pause_s if is_recorded else polls.FIRST_RETRY_S
 
     async def _new_commit(self, source: GitSource) -> Found | None:
         """Return the branch's commit, or None if it is recorded. Failed downloads back off."""
@@ -164,7 +164,7 @@ class Poller:
                 readings = await self._children.read(source, root)
         except MeshswarmError as error:
             failures = last.failures + 1 if last else 1
-            due_s = time.monotonic() + addresses.retry_after_s(failures)
+            due_s = time.monotonic() + polls.retry_after_s(failures)
             self._unreadable = _Unreadable(head, error, failures, due_s)
             raise
         return Found(branch=branch, commit=self._checkouts.commit, readings=readings)
@@ -199,7 +199,7 @@ class Poller:
             return is_read and self._checkouts.has(source.commit.id)
 
         def has_news(source: GitSource, was_behind: bool) -> bool:
-            is_next = was_behind and not addresses.is_behind_another(self._view, source, name)
+            is_next = was_behind and not polls.is_behind_another(self._view, source, name)
             return is_next or self._is_asked_since(source)
 
         def is_to_mend() -> bool:
@@ -210,15 +210,15 @@ class Poller:
             if not is_pending():
                 break
             source = self._source
-            was_behind = addresses.is_behind_another(self._view, source, name)
+            was_behind = polls.is_behind_another(self._view, source, name)
             await self._deploy(source, folder, attempt)
             if is_pending():
                 await self._until(
-                    partial(has_news, source, was_behind), addresses.retry_after_s(failures)
+                    partial(has_news, source, was_behind), polls.retry_after_s(failures)
                 )
         while await self._until(is_to_mend):
             version = self._row(name).version
-            await asyncio.sleep(addresses.MEND_AFTER_S)
+            await asyncio.sleep(polls.MEND_AFTER_S)
             if self._row(name).version == version:
                 await self._propose(MendDrift(stack=name, version=version))
 
@@ -250,15 +250,13 @@ class Poller:
             is_changed = before.stacks.get(name) != self._view.stacks.get(name)
             if isinstance(error, Conflict) and (is_changed or self._is_asked_since(source)):
                 return
-            may_wait = isinstance(error, _LACKING) and addresses.is_behind_another(
-                before, source, name
-            )
+            may_wait = isinstance(error, _LACKING) and polls.is_behind_another(before, source, name)
             reason, is_refused = reason_of(error), not (may_wait or isinstance(error, _TRANSIENT))
         row = self._row(name)
         if row.outcome is not SyncOutcome.PENDING and reason:  # the cluster had accepted the stack
             warnings.insert(0, reason)
         kept = _kept(warnings)
-        if is_refused or kept != row.warnings or not addresses.is_same_reason(reason, row.reason):
+        if is_refused or kept != row.warnings or not polls.is_same_reason(reason, row.reason):
             await self._propose(report(reason=reason, is_refused=is_refused, warnings=kept))
 
 
