@@ -87,9 +87,9 @@ class StandbyWorld(ModelWorld):
         """Let the node report these conditions, and no others."""
         self.do(symptoms_report(one, *kinds))
 
-    def check(self, each_node: Node, obstacle: str = "db: there is no /etc/site.conf") -> None:
+    def check(self, node: Node, obstacle: str = "db: there is no /etc/site.conf") -> None:
         """Let the node report the result of its check whether it could start the only group."""
-        self.do(ReportStartCheck(id=self.row.id, node_id=each_node.id, obstacle=obstacle))
+        self.do(ReportStartCheck(id=self.row.id, node_id=node.id, obstacle=obstacle))
 
     def wait(self, duration_ms: int) -> None:
         """Let time pass. The leader wakes up only when it has asked for that."""
@@ -186,11 +186,9 @@ def standby_report(
     return ReportStandby(id=row.id, node_id=node_id, revision=row.revision, state=state, **fields)
 
 
-def symptoms_report(each_node: Node, *kinds: ConditionKind) -> ReportSymptoms:
+def symptoms_report(node: Node, *kinds: ConditionKind) -> ReportSymptoms:
     """Return a node's report that it has these conditions."""
     symptoms = Symptoms(
         conditions=tuple(NodeCondition(kind, f"its {kind.value} fails") for kind in kinds)
     )
-    return ReportSymptoms(
-        node_id=each_node.id, incarnation=each_node.incarnation, symptoms=symptoms
-    )
+    return ReportSymptoms(node_id=node.id, incarnation=node.incarnation, symptoms=symptoms)

@@ -27,7 +27,7 @@ from meshswarm.errors import Denied, MeshswarmError
 from meshswarm.formats.wording import size
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.problem import run
-from meshswarm.reports.problems.setup import of_sync, too_old
+from meshswarm.reports.problems.setup import engine_too_old, of_sync
 
 ENOUGH_FREE_BYTES = 1 << 30
 """With less free space than this on the disk of the data directory, a warning is due."""
@@ -330,7 +330,7 @@ def check_engine(facts: HostFacts) -> Iterator[Finding]:
         yield _unusable(engine, tools)
     elif engine.is_snap:
         yield error("engine", SNAP, engine.address, AFTER_SNAP)
-    elif what := too_old(engine.version):
+    elif what := engine_too_old(engine.version):
         package = PACKAGES.get(tools.installer)
         hint = f"{tools.installer} {package}" if package else "upgrade Docker"
         yield error("engine", what, engine.address, hint)

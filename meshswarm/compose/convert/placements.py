@@ -116,14 +116,14 @@ def placement_of(
     )
 
 
-def _preference(each_section: Section) -> str | None:
-    if "spread" not in each_section.places:
-        each_section.cursor.cannot_run("needs a `spread`: it is the only preference there is")
-    key: str | None = each_section.get("spread")
+def _preference(section: Section) -> str | None:
+    if "spread" not in section.places:
+        section.cursor.cannot_run("needs a `spread`: it is the only preference there is")
+    key: str | None = section.get("spread")
     try:
         return None if key is None else placement_text.spread_key(key)
     except ValueError as error:  # Swarm accepts and ignores it
-        each_section.at("spread").warn(f"has no effect: {error}")
+        section.at("spread").warn(f"has no effect: {error}")
         return None
 
 
@@ -154,13 +154,11 @@ def devices_of(deploy: Section) -> tuple[DeviceRequest, ...]:
     return tuple(request for request in wanted if request is not None)
 
 
-def _generic(each_section: Section) -> DeviceRequest | None:
-    spec: Section | None = each_section.get("discrete_resource_spec")
+def _generic(section: Section) -> DeviceRequest | None:
+    spec: Section | None = section.get("discrete_resource_spec")
     if spec is None:
-        if "discrete_resource_spec" not in each_section.places:
-            each_section.cursor.cannot_run(
-                "needs a `discrete_resource_spec`: {kind: gpu, value: 1}"
-            )
+        if "discrete_resource_spec" not in section.places:
+            section.cursor.cannot_run("needs a `discrete_resource_spec`: {kind: gpu, value: 1}")
         return None
     if "kind" not in spec.places:
         spec.cursor.cannot_run("needs a `kind`")
@@ -168,22 +166,22 @@ def _generic(each_section: Section) -> DeviceRequest | None:
     return None if kind is None else DeviceRequest(kind=kind, count=spec.get("value", 1))
 
 
-def _device(each_section: Section) -> DeviceRequest | None:
-    capabilities: tuple[str, ...] = each_section.get("capabilities", ())
+def _device(section: Section) -> DeviceRequest | None:
+    capabilities: tuple[str, ...] = section.get("capabilities", ())
     if not capabilities:
-        if not each_section.is_wrong("capabilities"):
+        if not section.is_wrong("capabilities"):
             missing = "needs `capabilities`, such as [gpu]"
-            is_there = "capabilities" in each_section.places
-            (each_section.cursor.cannot_run if is_there else each_section.cursor.fault)(missing)
+            is_there = "capabilities" in section.places
+            (section.cursor.cannot_run if is_there else section.cursor.fault)(missing)
         return None
-    if "count" in each_section.places and "device_ids" in each_section.places:
-        each_section.at("count").fault("say either `count` or `device_ids`")
-    options: dict[str, Any] = each_section.get("options", {})
+    if "count" in section.places and "device_ids" in section.places:
+        section.at("count").fault("say either `count` or `device_ids`")
+    options: dict[str, Any] = section.get("options", {})
     return DeviceRequest(
         kind=capabilities[0],
-        count=each_section.get("count", 0),
-        ids=each_section.get("device_ids", ()),
-        driver=each_section.get("driver", ""),
+        count=section.get("count", 0),
+        ids=section.get("device_ids", ()),
+        driver=section.get("driver", ""),
         capabilities=capabilities,
         options=options,
     )

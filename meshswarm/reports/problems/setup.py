@@ -108,7 +108,7 @@ def of_sync(name: str, sync_ms: float, election_timeout_ms: int) -> Iterator[Pro
         )
 
 
-def too_old(version: str) -> str:
+def engine_too_old(version: str) -> str:
     """Return a sentence if an engine is too old. A version that cannot be read is new enough."""
     parts = version.split(".")[:2]
     is_known = len(parts) == 2 and all(part.isdecimal() for part in parts)
@@ -120,7 +120,9 @@ def too_old(version: str) -> str:
 
 def _of_engines(view: View) -> Iterator[Problem]:
     for node in view.servers():
-        if node.state is NodeState.READY and (why := too_old(node.description.engine_version)):
+        if node.state is NodeState.READY and (
+            why := engine_too_old(node.description.engine_version)
+        ):
             yield Problem(Code.ENGINE_OLD, node.name, f"{node.name} needs a newer engine", why)
 
 

@@ -26,9 +26,9 @@ def said_of(view: View) -> dict[str, SlotProgress]:
     return {slot.name: slot for slot in progress(view, WaitGoal(whole=frozenset({"client"})))}
 
 
-def stopped(each_task: Task) -> Task:
-    status = evolve(each_task.status, state=TaskState.SHUTDOWN, message="it was stopped as asked")
-    return evolve(each_task, desired=DesiredState.SHUTDOWN, status=status)
+def stopped(task: Task) -> Task:
+    status = evolve(task.status, state=TaskState.SHUTDOWN, message="it was stopped as asked")
+    return evolve(task, desired=DesiredState.SHUTDOWN, status=status)
 
 
 def test_more_replicas_than_the_other_one_has_are_not_waited_for() -> None:

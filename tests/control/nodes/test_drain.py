@@ -17,12 +17,12 @@ N1, N2, N3 = node("n1"), node("n2"), node("n3")
 START_FIRST = UpdatePolicy(order=UpdateOrder.START_FIRST, parallelism=2)
 
 
-def drained(each_node: Node, by_ms: int = 0) -> Node:
-    return evolve(each_node, availability=Availability.DRAIN, drain_by_ms=by_ms)
+def drained(node: Node, by_ms: int = 0) -> Node:
+    return evolve(node, availability=Availability.DRAIN, drain_by_ms=by_ms)
 
 
-def spec_with(each_service: Service, **fields: object) -> Service:
-    return evolve(each_service, spec=evolve(each_service.spec, **fields))  # type: ignore[arg-type]  # real fields
+def spec_with(service: Service, **fields: object) -> Service:
+    return evolve(service, spec=evolve(service.spec, **fields))  # type: ignore[arg-type]  # real fields
 
 
 def test_a_drained_node_is_left_one_task_at_a_time() -> None:

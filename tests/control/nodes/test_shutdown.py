@@ -28,10 +28,8 @@ START_FIRST = UpdatePolicy(order=UpdateOrder.START_FIRST)
 PORTS = (Port(published=8080, target=80, is_ingress=True),)
 
 
-def shutting_down(before: View, each_node: Node = N1) -> View:
-    return commit(
-        before, AnnounceShutdown(node_id=each_node.id, incarnation=each_node.incarnation)
-    ).view
+def shutting_down(before: View, node: Node = N1) -> View:
+    return commit(before, AnnounceShutdown(node_id=node.id, incarnation=node.incarnation)).view
 
 
 def returned(before: View) -> View:

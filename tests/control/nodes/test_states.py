@@ -22,12 +22,12 @@ def _verdicts(decision: Decision) -> dict[NodeId, tuple[NodeState, str]]:
 
 
 def _judged(
-    each_node: Node, *, silent_ms: int | None, observing_ms: int = 1_000_000, incarnation: int = 1
+    node: Node, *, silent_ms: int | None, observing_ms: int = 1_000_000, incarnation: int = 1
 ) -> Decision:
-    silent = {} if silent_ms is None else {each_node.id: silent_ms}
-    incarnations = {each_node.id: incarnation}
+    silent = {} if silent_ms is None else {node.id: silent_ms}
+    incarnations = {node.id: incarnation}
     liveness = Liveness(silent_ms=silent, observing_ms=observing_ms, incarnations=incarnations)
-    return decide(view([each_node]), frozenset(), liveness, LivenessPolicy(), NOW_MS)
+    return decide(view([node]), frozenset(), liveness, LivenessPolicy(), NOW_MS)
 
 
 def test_a_node_is_ready_as_soon_as_it_is_heard() -> None:

@@ -109,9 +109,9 @@ def test_a_group_judges_each_node_once_and_then_only_those_taken(
 ) -> None:
     judged: list[str] = []
 
-    def counted(standing: NodeScores, each_node: Node, load: Load, placed: int = 0) -> Score:
-        judged.append(each_node.name)
-        return real_score(standing, each_node, load, placed)
+    def counted(standing: NodeScores, node: Node, load: Load, placed: int = 0) -> Score:
+        judged.append(node.name)
+        return real_score(standing, node, load, placed)
 
     real_score = NodeScores.score
     monkeypatch.setattr(NodeScores, "score", counted)

@@ -31,8 +31,8 @@ def sidecar(name: str = "client", of: str = "vpn", **fields: Any) -> Service:
     return service(name, network_service=of, depends_on=waits, **fields)
 
 
-def beside(each_task: Task, main: Task) -> Task:
-    return evolve(each_task, network_task=main.id)
+def beside(task: Task, main: Task) -> Task:
+    return evolve(task, network_task=main.id)
 
 
 VPN, CLIENT = service("vpn"), sidecar()
@@ -53,22 +53,16 @@ def run(before: View, **silent: int) -> View:
     raise AssertionError(f"does not settle: {decision.commands}")
 
 
-def _acted(after: View, each_task: Task, silent: dict[str, int]) -> Task:
-    state = each_task.status.state
-    if (
-        each_task.node_id is None
-        or state.is_terminal
-        or after.nodes[each_task.node_id].name in silent
-    ):
-        return each_task
-    if each_task.desired > DesiredState.RUNNING:
+def _acted(after: View, task: Task, silent: dict[str, int]) -> Task:
+    state = task.status.state
+    if task.node_id is None or state.is_terminal or after.nodes[task.node_id].name in silent:
+        return task
+    if task.desired > DesiredState.RUNNING:
         state = TaskState.SHUTDOWN
-    elif each_task.desired is DesiredState.RUNNING:
+    elif task.desired is DesiredState.RUNNING:
         state = TaskState.RUNNING
-    started_at_ms = each_task.status.started_at_ms or each_task.created_at_ms
-    return evolve(
-        each_task, status=evolve(each_task.status, state=state, started_at_ms=started_at_ms)
-    )
+    started_at_ms = task.status.started_at_ms or task.created_at_ms
+    return evolve(task, status=evolve(task.status, state=state, started_at_ms=started_at_ms))
 
 
 def places(after: View) -> dict[str, str]:
@@ -86,8 +80,8 @@ def places(after: View) -> dict[str, str]:
     return found
 
 
-def ended(each_task: Task) -> Task:
-    return evolve(each_task, status=evolve(each_task.status, state=TaskState.FAILED))
+def ended(task: Task) -> Task:
+    return evolve(task, status=evolve(task.status, state=TaskState.FAILED))
 
 
 def labelled(of: Node, **labels: str) -> Node:
@@ -237,11 +231,9 @@ def test_it_is_renewed_when_the_other_one_crashed() -> None:
     assert DesiredState.SHUTDOWN is after.tasks[CLIENT_TASK.id].desired
 
 
-def started(each_task: Task, at_ms: int, since_ms: int) -> Task:
+def started(task: Task, at_ms: int, since_ms: int) -> Task:
     """A task whose container began then, and which has run since."""
-    return evolve(
-        each_task, status=evolve(each_task.status, started_at_ms=at_ms, since_ms=since_ms)
-    )
+    return evolve(task, status=evolve(task.status, started_at_ms=at_ms, since_ms=since_ms))
 
 
 @pytest.mark.parametrize(("main_ms", "is_renewed"), [(1_000, False), (1_999, False), (9_000, True)])

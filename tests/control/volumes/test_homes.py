@@ -52,8 +52,8 @@ def ended(of: Service, slot: int = 1, on: Node = N1) -> Task:
     return task(of, slot, on, TaskState.FAILED, id=f"{of.spec.name}-{slot}-ended", ran_ms=5)
 
 
-def unnamed(each_task: Task) -> Task:
-    return evolve(each_task, status=evolve(each_task.status, has_unnamed_volumes=True))
+def unnamed(task: Task) -> Task:
+    return evolve(task, status=evolve(task.status, has_unnamed_volumes=True))
 
 
 def created(before: View, **silent: int) -> Mapping[str, str | None]:

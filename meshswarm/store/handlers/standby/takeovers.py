@@ -219,13 +219,13 @@ def report_last_write(transaction: Transaction, command: ReportLastWrite) -> Eff
     """Record that a lost primary is back with its data. Only a loss of release 0.5 can shrink."""
     row = find_volume_group(transaction.view, command.id)
 
-    def corrected(each_switch: Switch) -> Switch:
-        if (each_switch.epoch, each_switch.source) != (command.epoch, command.node_id):
-            return each_switch
-        figures = [] if each_switch.lost_ms is None else [each_switch.lost_ms]
-        if each_switch.copied_ms and command.written_ms is not None and not each_switch.is_final:
-            figures.append(max(0, command.written_ms - each_switch.copied_ms))
-        return evolve(each_switch, lost_ms=min(figures, default=None), is_measured=True)
+    def corrected(switch: Switch) -> Switch:
+        if (switch.epoch, switch.source) != (command.epoch, command.node_id):
+            return switch
+        figures = [] if switch.lost_ms is None else [switch.lost_ms]
+        if switch.copied_ms and command.written_ms is not None and not switch.is_final:
+            figures.append(max(0, command.written_ms - switch.copied_ms))
+        return evolve(switch, lost_ms=min(figures, default=None), is_measured=True)
 
     if not row.history:
         raise Conflict(f"this report on {row.title} is outdated")
