@@ -5,10 +5,10 @@ Exit codes: 0 ok, 1 failed, 2 usage, 3 the spec is invalid, 4 not authorised, 5 
 10 `plan --exit-code` found changes, 130 interrupted.
 """
 
-# ruff: noqa: E402
+# ruff: noqa: E402 - the threshold must be set before the imports
 import gc
 
-# What a command loads stays, so Python's own threshold would waste a tenth of its time.
+# Loaded modules are never garbage. Python's own threshold would spend a tenth of the time on them.
 gc.set_threshold(50_000, 20, 100)
 
 import os

@@ -112,7 +112,7 @@ class HostClocks:
     steady_ms: Callable[[], int] = wall_clock.steady_ms
     is_kept: Callable[[], bool | None] = wall_clock.is_clock_kept
     written_ms: int = 0
-    """What the wall clock showed when an earlier process last wrote the journal."""
+    """The wall clock's time when an earlier process last wrote the journal."""
 
 
 class AgreedClock:

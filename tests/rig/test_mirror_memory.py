@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 
 ROOT = Path(__file__).parents[2]
 LIBRARIES = ("attr", "attrs", "cattrs", "cbor2", "typing_extensions.py")
-"""What the mirror's client imports."""
+"""The packages that the mirror's client imports."""
 
 XFS_PACKAGES = ("xfsprogs", "libinih1", "liburcu8")
 MEMORY_BYTES = 900 << 20

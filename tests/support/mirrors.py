@@ -114,7 +114,7 @@ class MirrorLog:
         first, *others = self.nodes
         self.roles = Roles(epoch=1, round=0, primary=first, standbys=frozenset(others))
         self.peers: dict[str, MirrorPeer] = {}
-        """What others are told of a node, in place of the truth."""
+        """The facts that others are told of a node, in place of the true ones."""
 
     @property
     def primary(self) -> MirrorNode:

@@ -35,7 +35,10 @@ class TooLarge(httpcore2.ProtocolError):
 
 
 class Connection(httpcore2.AsyncNetworkStream):
-    """A connection for one request. `most_bytes` limits the answer including its head."""
+    """A connection for one request. `most_bytes` limits the answer including its head.
+
+    httpcore2's interface demands the parameters `timeout`. They are unused: callers set the limit.
+    """
 
     def __init__(
         self,
@@ -65,7 +68,7 @@ class Connection(httpcore2.AsyncNetworkStream):
         except ConnectionError as error:
             # The server may have answered early. asyncio would raise the error before those bytes.
             self._hung_up = error
-            self._reader.set_exception(None)  # type: ignore[arg-type]
+            self._reader.set_exception(None)  # type: ignore[arg-type]  # None clears the error
             self._reader.feed_eof()
             raise httpcore2.WriteError from error
 

@@ -1,4 +1,4 @@
-"""What co-locates the services of a file to each other."""
+"""The reasons for which the services of a file are co-located."""
 
 import pytest
 from attrs import evolve

@@ -10,7 +10,7 @@ from tools.sim.mirror.disk import Contents, SimImage, SimStore
 
 
 class MirrorRule(StrEnum):
-    """What the judges demand."""
+    """The rules that the judges check."""
 
     FLUSHED = "no answered flush is missing"
     EXISTED = "each copy is a state that once existed"

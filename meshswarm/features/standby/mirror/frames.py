@@ -119,7 +119,7 @@ def unpack_snapshots(payload: memoryview, limits: MirrorLimits) -> set[int]:
 
 
 class MirrorRecord(NamedTuple):
-    """What a node must remember through a power cut."""
+    """The facts that a node must remember through a power cut."""
 
     epoch: int = 0
     round: int = 0

@@ -67,7 +67,7 @@ class Roles(NamedTuple):
 
 
 class MirrorRole(StrEnum):
-    """What a node does for a volume group."""
+    """The role of a node in a volume group."""
 
     NONE = "none"
     PRIMARY = "primary"
@@ -89,7 +89,7 @@ class CopyProgress(NamedTuple):
 
 
 class MirrorStatus(NamedTuple):
-    """What the log and the reports need to know of one node's part in a volume group."""
+    """The status of one node in a volume group, for the log and the reports."""
 
     role: MirrorRole
     epoch: int
@@ -103,7 +103,7 @@ class MirrorStatus(NamedTuple):
     """Whether an answer is overdue, so that the volume group's traffic must be held."""
     copies: frozendict[NodeId, CopyProgress] = frozendict()
     fault: str = ""
-    """What is wrong with this node's disk or data."""
+    """The fault of this node's disk or data."""
     link_fault: str = ""
     """Why this node has given up a link since the last catch-up, such as for a bad frame."""
 

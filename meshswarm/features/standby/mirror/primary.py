@@ -46,7 +46,7 @@ class SentFlush(NamedTuple):
 
 
 class StandbyPeer:
-    """What the primary knows of one standby."""
+    """The primary's record of one standby."""
 
     def __init__(self, limits: MirrorLimits, snapshots: list[int]) -> None:
         self._limits, self._snapshots = limits, snapshots

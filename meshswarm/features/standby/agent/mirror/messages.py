@@ -35,7 +35,7 @@ class MirrorPeer(NamedTuple):
 
 
 class VolumeState(StrEnum):
-    """What has become of a volume group's file system on this node."""
+    """The state of a volume group's file system on this node."""
 
     UNMOUNTED = "unmounted"
     MOUNTED = "mounted"
