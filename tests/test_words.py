@@ -28,7 +28,7 @@ EXCEPTIONS = {
     # Stored values, and parts of ids. Other managers and earlier releases must find the same.
     "model/standby.py": ("the former volume set",),
     "formats/text_codes.py": ("it had no room for the tasks", "the way back"),
-    "control/standby/wanted.py": ("volume set",),
+    "control/standby/shapes.py": ("volume set",),
     "store/handlers/jobs.py": ("fire",),
     # The usual words of YAML, Prometheus and Unix.
     "compose/source/yaml_source.py": ("repeats an anchor",),
