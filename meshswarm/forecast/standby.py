@@ -184,7 +184,7 @@ class SimulatedGroups:
             if not has_leader and row.primary not in self._up:
                 yield f"no standby takes {row.title} over without a majority of the managers"
             elif not has_leader and dead:
-                lease = seconds(row.policy.lease_s)
+                lease = seconds(row.lease_s)
                 yield (
                     f"the tasks with {row.title} stop after {lease}, which the table "
                     f"does not show: they need a leader, or their standby {name_of(view, dead[0])}"

@@ -21,6 +21,9 @@ ENCRYPTED = "encrypted"
 TRIAL_NETWORK = re.compile(r"trial-[a-z0-9]{7,8}")
 """The name of the network in which the trials of one drill or rehearsal run together."""
 
+STANDBY_PORT = 4755
+"""The port of a node's address in the overlay for promises (UDP) and for mirrors (TCP)."""
+
 MTU = "com.docker.network.driver.mtu"
 """The driver option with the size of a network's packets."""
 

@@ -114,7 +114,7 @@ class NodeDescription:
     @property
     def keeps_volume_groups(self) -> bool:
         """Return whether the node can own volume groups, and be their standby."""
-        return self.volume_pool is not None and not self.volume_pool.obstacle
+        return self.volume_pool is not None and not self.volume_pool.lack
 
     @property
     def low_volume_pool(self) -> str:

@@ -1,4 +1,4 @@
-"""Define a volume group: volumes that are snapshotted together and copied to standby nodes.
+"""Define a volume group: volumes that are copied to standby nodes together.
 
 `docs/internals/standby.md` explains how the parts work together, and why two copies never serve.
 """
@@ -18,8 +18,8 @@ LEASE_S = 10.0
 """How long a task with a volume group runs on when neither the leader nor its standbys hear its
 node. It outlasts an election."""
 
-STREAM_LEASE_S = 6.0
-"""The lease of a streamed volume group. It can be shorter, since a takeover loses nothing."""
+SHORT_LEASE_S = 6.0
+"""The lease of a mirrored or streamed group. It can be shorter, since a takeover loses nothing."""
 
 BEHIND_MS, SOON_BEHIND_MS = 30_000, 7_000
 """The longest and the shortest lag beyond which a copy is behind."""
@@ -68,32 +68,42 @@ class StandbyPolicy:
     """Whether PostgreSQL streams its WAL to the copy, in place of snapshots of btrfs."""
     is_joint: bool = False
     """Whether the volumes form one volume group with those of the stack's other such services."""
-
-    @property
-    def lease_s(self) -> float:
-        """Return the lease of the volume group's tasks."""
-        return STREAM_LEASE_S if self.streams else LEASE_S
+    allows_loss: bool = False
+    """Whether the user has written `max_loss`. Otherwise it does not apply to a mirrored group."""
 
     @property
     def behind_ms(self) -> int:
         """Return the lag beyond which a copy is behind. Until then, it takes over by itself."""
         return min(BEHIND_MS, max(round(1_000 * self.max_loss_s) - SILENCE_MS, SOON_BEHIND_MS))
 
-    def bears(self, lacks_ms: int | None) -> bool:
-        """Return whether a copy that lacks these writes may take over without a user's word."""
-        return lacks_ms is not None and lacks_ms <= (0 if self.streams else 1_000 * self.max_loss_s)
+
+class Copying(Enum):
+    """The way in which a volume group's data reaches its standbys."""
+
+    MIRROR = "mirror"
+    SNAPSHOTS = "snapshots"
+    STREAM = "stream"
 
 
 @frozen(kw_only=True)
 class PoolFacts:
-    """A node's description of its volume pool: the btrfs file system for volume groups."""
+    """A node's description of the storage for its volume groups."""
 
     obstacle: str = ""
-    """Why the node cannot keep volume groups, and what helps; empty if it can."""
+    """Why the node cannot keep groups that are copied by snapshots; empty if it can."""
     low_space: str = ""
     """How full the pool is, as a sentence; empty while it has enough free space."""
     stream_obstacle: str = ""
     """Like `obstacle`, for the groups that PostgreSQL streams. Those lie in plain folders."""
+    mirror_obstacle: str | None = None
+    """Like `obstacle`, for mirrored groups; None if the node's release has no mirror."""
+
+    @property
+    def lack(self) -> str:
+        """Return why the node can keep no group of `standby: true`; empty if it can."""
+        if self.obstacle and self.mirror_obstacle is not None:
+            return self.mirror_obstacle
+        return self.obstacle
 
 
 class Change(Enum):
@@ -121,7 +131,7 @@ class CopyState(Enum):
     WHOLE = "whole"
     BEHIND = "behind"
     """The copy is complete, but has not been renewed for a while, or lacks the capacity to run.
-    In a streamed volume group, this is a complete copy that is not synchronous."""
+    In a mirrored or streamed group, this is a complete copy that is not synchronous."""
 
 
 @frozen(kw_only=True)
@@ -227,7 +237,8 @@ class KeptSnapshot:
     is_taken: bool = False
     backup: str = ""
     position: int = 0
-    """In a streamed volume group, the snapshot is `backup` with the WAL up to this position."""
+    """In a mirrored group, the id of the snapshot's image. In a streamed group, the snapshot is
+    `backup` with the WAL up to this position."""
     is_daily: bool = False
 
     @property
@@ -286,6 +297,22 @@ class Stream:
     remarks: tuple[str, ...] = ()
     """Warnings about data that no copy protects, such as unlogged tables."""
     archive: Archive = Archive()
+
+
+@frozen(kw_only=True)
+class Mirroring:
+    """The state of a mirrored volume group. See `docs/internals/mirror.md`."""
+
+    round: int = 0
+    """Grows with each decision about the mirror, so that a late report changes nothing."""
+    synchronous: tuple[NodeId, ...] = ()
+    """The standbys that have every synced write."""
+    withdrawn_ms: Mapping[NodeId, int] = Factory(dict)
+    """For standbys that were synchronous: the time until which they have every synced write."""
+    alone_ms: int = 0
+    """When the volume group last had a synchronous standby, or else when it was created."""
+    lossy_epoch: int = 0
+    """The last epoch that ended with a loss. Nodes retain their data of it and of earlier ones."""
 
 
 @stored_as("VolumeSet", primary="owner", failback_epoch="way_back")
@@ -347,7 +374,36 @@ class VolumeGroup:
     notes_stranded: bool = False
     """Whether such snapshots are noted. Up to release 0.6 they were forgotten."""
     stream: Stream = Stream()
+    mirror: Mirroring | None = None
+    """None if the group is copied in another way."""
     version: Version = field(default=Version(0))
+
+    @property
+    def copying(self) -> Copying:
+        """Return the way in which the data reaches the standbys."""
+        if self.mirror is not None:
+            return Copying.MIRROR
+        return Copying.STREAM if self.policy.streams else Copying.SNAPSHOTS
+
+    @property
+    def synchronous(self) -> tuple[NodeId, ...]:
+        """Return the standbys that have every synced write."""
+        return self.mirror.synchronous if self.mirror else tuple(filter(None, [self.stream.sync]))
+
+    @property
+    def lease_s(self) -> float:
+        """Return the lease of the volume group's tasks."""
+        return LEASE_S if self.copying is Copying.SNAPSHOTS else SHORT_LEASE_S
+
+    @property
+    def max_loss_s(self) -> float:
+        """Return how many seconds of writes a takeover may lose without a user's word."""
+        is_allowed = self.policy.allows_loss or self.copying is Copying.SNAPSHOTS
+        return self.policy.max_loss_s if is_allowed else 0
+
+    def bears(self, lacks_ms: int | None) -> bool:
+        """Return whether a copy that lacks these writes may take over without a user's word."""
+        return lacks_ms is not None and lacks_ms <= 1_000 * self.max_loss_s
 
     @property
     def volumes(self) -> frozenset[str]:

@@ -16,6 +16,7 @@ from meshswarm.ids import ServiceId
 from meshswarm.model.entry import CHALLENGE_PORT, ENTRY
 from meshswarm.model.network import (
     NODES,
+    STANDBY_PORT,
     TRIAL_NETWORK,
     Protocol,
     gateway_of,
@@ -352,6 +353,7 @@ def _guards(outlook: Outlook) -> Iterator[str]:
         "ct state established,related accept",
         "tcp dport @unserved reject with tcp reset",
         f'iifname != "lo" iifname != "{BRIDGE}*" {_TRANSPORT} th dport {_listed(HOST_PORTS)} drop',
+        f"{new} ip saddr {subnet_of(outlook.me.wire.pool, 0)} tcp dport {STANDBY_PORT} accept",
         f"{new} {_PORT} @arriving {_PORT} != @processes drop",
         *_refuse(f"{new} ip protocol != icmp {_PORT} != @processes"),
     )

@@ -46,7 +46,7 @@ lazy from meshswarm.features.images.agent.cluster_calls import ClusterCalls
 lazy from meshswarm.features.images.agent.prefetching import Prefetcher
 lazy from meshswarm.features.images.agent.service import ImageService
 lazy from meshswarm.features.standby.agent.btrfs.retained_calls import PoolCopies
-lazy from meshswarm.features.standby.agent.btrfs.wiring import add_pool
+lazy from meshswarm.features.standby.agent.btrfs.wiring import add_pools
 lazy from meshswarm.features.standby.agent.postgres.archive import PostgresDatabases
 lazy from meshswarm.features.standby.agent.postgres.containers import Containers
 lazy from meshswarm.features.standby.agent.postgres.folders import Folders
@@ -211,8 +211,9 @@ def _add_standby(
     datagrams = OverlayDatagrams(keys, agent.data_dir / "standby" / "peers", need_overlay)
     containers = Containers(agent)
     folders = Folders(agent.settings, agent.identity, containers)
-    pool = add_pool(agent, folders)
+    pool, mirrors = add_pools(agent, keys, folders)
     pool.keep_logs(logs.await_copy)
+    mirrors.keep_logs(logs.await_copy)
     containers.engine.await_log = logs.await_copy
     servers = PostgresServers(agent, containers, folders, pool)
     keeper = GroupKeeper(
@@ -222,11 +223,12 @@ def _add_standby(
         fetch,
         is_supervised=systemd.is_supervised(),
         servers=servers,
+        mirrors=mirrors,
         check_start=_start_check(agent),
     )
     servers.spare = lambda: keeper.spare
     add_servers(agent, servers, keeper.rows)
-    keeper.on_groups = datagrams.take
+    keeper.followers += (datagrams.take, mirrors.take)
     agent.parts["datagrams"] = datagrams.run
     agent.supervisor.volume_groups = keeper
     agent.parts["volume groups"] = keeper.run
@@ -239,7 +241,11 @@ def _add_standby(
 
     agent.before_absence.append(leave_deputy)
     databases = PostgresDatabases(agent, servers, keeper.rows)
-    return _Standby(pool.frozen, PoolCopies(pool, folders), databases)
+    return _Standby(
+        lambda group_id: (mirrors if mirrors.has(group_id) else pool).frozen(group_id),
+        PoolCopies(pool, mirrors, keeper.rows, folders),
+        databases,
+    )
 
 
 def _add_backups(

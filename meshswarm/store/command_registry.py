@@ -307,6 +307,9 @@ REGISTRY: Mapping[type, Row] = {
     standby_commands.ReportLastWrite: Row(
         takeovers.report_last_write, "{node_id} reports its last write to {group}"
     ),
+    standby_commands.ReportMirror: Row(
+        volume_groups.report_mirror, "{node_id} ends round {round} of {group}"
+    ),
     standby_commands.ReportSync: Row(
         streams.report_sync, "{node_id} ends round {round} of {group}"
     ),

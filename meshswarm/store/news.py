@@ -13,7 +13,7 @@ from meshswarm.model.git import SourceSpec
 from meshswarm.model.network import Wire
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.stack import Stack
-from meshswarm.model.standby import KeptSnapshot, VolumeGroup
+from meshswarm.model.standby import KeptSnapshot, Mirroring, PoolFacts, StandbyPolicy, VolumeGroup
 from meshswarm.model.task import TaskStatus
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.commands import (
@@ -27,7 +27,12 @@ from meshswarm.store.commands import (
     ReportTasks,
 )
 from meshswarm.store.topics.jobs import RemoveJob
-from meshswarm.store.topics.standby import KeepSnapshot, ShapeVolumeGroup, SwitchPrimary
+from meshswarm.store.topics.standby import (
+    KeepSnapshot,
+    ReportMirror,
+    ShapeVolumeGroup,
+    SwitchPrimary,
+)
 from meshswarm.store.topics.volumes import BeginTransfer, HoldVolumes
 from meshswarm.store.versions import Behind
 from meshswarm.store.view import Table
@@ -97,6 +102,17 @@ NEWS |= News(
         SwitchPrimary: frozenset({"notes_stranded"}),
         VolumeGroup: frozenset({"notes_stranded", "stranded"}),
     }
+)
+
+# Mirrored volume groups.
+NEWS |= News(
+    classes=frozenset({Mirroring, ReportMirror}),
+    attributes={
+        PoolFacts: frozenset({"mirror_obstacle"}),
+        ShapeVolumeGroup: frozenset({"is_mirrored"}),
+        StandbyPolicy: frozenset({"allows_loss"}),
+        VolumeGroup: frozenset({"mirror"}),
+    },
 )
 
 

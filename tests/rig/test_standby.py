@@ -96,7 +96,9 @@ class Scene:
 
     def in_pool(self, host: str, pattern: str) -> str:
         """Return the content of these files in the pool, as the host's engine sees them."""
-        command = f"cat {self.hosts.folder}/{host}.volumes/*/pool/{pattern} 2>/dev/null; true"
+        command = (
+            f"cat {self.hosts.folder}/{host}.volumes/*-mirror/pool/{pattern} 2>/dev/null; true"
+        )
         return self.hosts.engines[host].shell(command)
 
 
@@ -115,22 +117,20 @@ def test_data_follows_its_service_from_a_plain_volume_and_back(scene: Scene) -> 
 
     scene.deploy("old", "new", standby=True)
     first, second = scene.protected()
-    assert "adopted" == scene.shell("cat /old/file; echo copied > /new/file")
+    assert "adopted" == scene.shell("cat /old/file; echo copied > /new/file; sync /new/file")
     assert '"team": "shop"' in hosts.engines[first].docker("volume", "inspect", "t_new")
-    eventually(lambda: "copied" in scene.in_pool(second, "sets/*/snapshots/*/*/volumes/t_new/file"))
 
     hosts.crash(first)
     scene.runs_on(second)
     assert "adopted\ncopied" == scene.shell("cat /old/file /new/file")
     hosts.boot(first)
-    eventually(lambda: "copied" in scene.in_pool(first, "asides/*/volumes/t_new/file"))
     eventually(lambda: are_ready(hosts))
 
     _, third = scene.protected()
     hosts.kill_node(third)
-    hosts.start_node(third)  # it finds its pool mounted
-    scene.shell("echo restarted > /new/file")
-    eventually(lambda: "restart" in scene.in_pool(third, "sets/*/snapshots/*/*/volumes/t_new/file"))
+    hosts.start_node(third)  # it finds its mirror process running
+    scene.shell("echo restarted > /new/file; sync /new/file")
+    eventually(lambda: are_ready(hosts))
 
     scene.shell("echo last > /new/file")
     scene.cli.run("node", "drain", second)
@@ -160,8 +160,7 @@ def test_the_volume_of_an_image_is_carried_over_and_survives_a_power_cut(scene: 
     cli.deploy(f"x-meshswarm: {{standby: auto}}\n{text}")
     first, second = scene.protected()
     assert "" == cli.run("run", "t_db", "ls", "/rows").strip()
-    scene.shell("echo after >> /rows/file")
-    eventually(lambda: "after" in scene.in_pool(second, "sets/*/snapshots/*/*/*/t_db_rows_1/file"))
+    scene.shell("echo after >> /rows/file; sync /rows/file")
     hosts.crash(first)
     scene.runs_on(second)
     assert "before\nafter\n7:8 700" == scene.shell("cat /rows/file; stat -c '%u:%g %a' /rows")
@@ -195,7 +194,7 @@ def test_a_new_volume_is_measured_restored_and_removed_like_a_plain_one(scene: S
     eventually(lambda: not scene.hosts.running("t_db"))
     scene.cli.run("volume", "rm", "t_new")
     eventually(lambda: not scene.groups())
-    assert "" == "".join(scene.in_pool(name, "sets/*/*/epoch") for name in scene.hosts.names)
+    assert [] == list(scene.hosts.folder.glob("*.volumes/*/pool/sets/*"))
 
 
 def test_only_a_host_that_could_start_the_service_gets_its_data(scene: Scene) -> None:

@@ -9,6 +9,8 @@ import docker
 
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
+from meshswarm.features.standby.agent.mirrored.mirror_pool import MirrorPool
+from meshswarm.mesh.keys import KeyPair
 from meshswarm.model.node import NodeRole
 from tests.support.docker_engine import IMAGE
 
@@ -33,11 +35,13 @@ class Host:
             "volume_pool_dir": str(self.folder),
             "volume_pool_max_bytes": 300 * MIB,
         } | settings
-        me = AgentIdentity(
-            node_id=node, name=node, role=NodeRole.WORKER, cluster_id="c", incarnation=1
-        )
-        labels = {"team": "shop"}
-        made = BtrfsPool(AgentSettings(**settings), me, lambda _: labels, has_space, lambda: None)
+        made = BtrfsPool(AgentSettings(**settings), identity(node), labels_of, has_space, ignore)
+        self.pools.append(made)
+        return made
+
+    def mirrors(self, node="a"):
+        settings, keys = AgentSettings(volume_pool_dir=str(self.folder)), KeyPair.generate()
+        made = MirrorPool(settings, identity(node), self.folder, keys, labels_of, has_space, ignore)
         self.pools.append(made)
         return made
 
@@ -84,6 +88,20 @@ class Host:
         self.api.close()
         self.unmount()
         sh("rm", "-rf", str(self.folder))
+
+
+def identity(node):
+    return AgentIdentity(
+        node_id=node, name=node, role=NodeRole.WORKER, cluster_id="c", incarnation=1
+    )
+
+
+def labels_of(volume):
+    return {"team": "shop"}
+
+
+def ignore():
+    pass
 
 
 async def has_space(what, size_bytes):

@@ -13,7 +13,12 @@ from typing import Any
 
 from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.mirror.client import MirrorClient
-from meshswarm.features.standby.agent.mirror.messages import VOLUMES, GroupReport, MirrorPeer
+from meshswarm.features.standby.agent.mirror.messages import (
+    GROUPS,
+    GroupReport,
+    MirrorPeer,
+    PoolLimits,
+)
 from meshswarm.features.standby.mirror.interface import IMAGE, MIB, CopyProgress, Roles
 from meshswarm.ids import NodeId
 
@@ -59,7 +64,7 @@ class MirrorNode:
         self.port = 0
 
     async def start(self) -> None:
-        assert await self.client.start(SPARED_BYTES)
+        assert await self.client.start(PoolLimits(SPARED_BYTES))
         self.port = await self.client.listen(LOOPBACK, 0)
 
     async def group(self, group: str = GROUP) -> GroupReport:
@@ -83,7 +88,7 @@ class MirrorNode:
 
     async def remove(self) -> None:
         await self.client.abort()
-        for mount in (self.disk / "pool" / VOLUMES).glob("*"):
+        for mount in (self.disk / "pool" / GROUPS).glob("*/live"):
             kernel.unmount(mount, kernel.MNT_DETACH)
         kernel.unmount(self.disk, kernel.MNT_DETACH)
         for file in (self.disk / "pool/images.xfs", self.folder / "disk.img"):
@@ -140,7 +145,7 @@ class MirrorLog:
         await self.primary.client.create(self.group, size)
         await self.change()
         await self.synchronise()
-        return await self.primary.client.mount(self.group)
+        return (await self.primary.client.mount(self.group)).folder
 
     async def copies(self) -> Mapping[NodeId, CopyProgress]:
         return (await self.primary.group(self.group)).mirror.copies
@@ -166,7 +171,7 @@ class MirrorLog:
             synchronous=frozenset(),
             is_taking_over=False,
         )
-        return await self.primary.client.mount(self.group)
+        return (await self.primary.client.mount(self.group)).folder
 
 
 @asynccontextmanager

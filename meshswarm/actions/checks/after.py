@@ -128,7 +128,7 @@ def warn_of_full_standbys(before: View, foreseen: View, *, tell: Tell) -> None:
 
 def _lack_on_standbys(view: View, row: VolumeGroup) -> str:
     """Return what the group's standbys lack for a takeover. A synchronous copy alone counts."""
-    nodes = [row.stream.sync] if row.stream.sync else [x.node_id for x in takers_of(view, row)]
+    nodes = row.synchronous or [taker.node_id for taker in takers_of(view, row)]
     return lack_everywhere(
         lack_after_loss(view, row, node_id) for node_id in nodes if node_id in view.nodes
     )

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import attrs
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.image import short
@@ -100,7 +100,8 @@ def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, objec
     if path == ("task", "image_digest"):
         return {path: short(part) or None}
     if path == ("standby",) and part is not None:
-        unusual = {key: now for key, _, now in _differing(StandbyPolicy(), part, path)}
+        written = evolve(part, allows_loss=False)  # it only says that the file has `max_loss`
+        unusual = {key: now for key, _, now in _differing(StandbyPolicy(), written, path)}
         return {**({path: "postgres"} if part.streams else unusual), (*path, "copies"): part.copies}
     if path == ("labels", PROTECTION):
         return {("x-meshswarm", "standby"): part}

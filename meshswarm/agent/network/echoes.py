@@ -60,12 +60,19 @@ def answering(outlook: Outlook) -> set[NodeId]:
     return set(_answers(outlook, dict.fromkeys(outlook.peers, 1)))
 
 
+def any_answers(outlook: Outlook) -> bool:
+    """Do as `answering` does, but only until the first node has answered."""
+    return bool(_answers(outlook, dict.fromkeys(outlook.peers, 1), enough=1))
+
+
 def answering_in_full(outlook: Outlook, nodes: Collection[NodeId]) -> set[NodeId]:
     """Do as `answering` does for these nodes, with the largest packets that tasks send."""
     return set(_answers(outlook, dict.fromkeys(nodes, 1), wire_mtu(outlook)))
 
 
-def _answers(outlook: Outlook, pings: Mapping[NodeId, int], size: int = 0) -> Counter[NodeId]:
+def _answers(
+    outlook: Outlook, pings: Mapping[NodeId, int], size: int = 0, enough: int = 0
+) -> Counter[NodeId]:
     """Send each node its number of pings of at least `size` bytes, and count its answers."""
     request = _REQUEST.ljust(size - _IP_BYTES, b"\0")
     pool, wanted, found = outlook.me.wire.pool, Counter(pings), Counter[NodeId]()
@@ -79,7 +86,7 @@ def _answers(outlook: Outlook, pings: Mapping[NodeId, int], size: int = 0) -> Co
             with suppress(OSError):  # then no answer comes
                 for _ in range(wanted[node_id]):
                     icmp.sendto(request, (address, 0))
-        end_s, left = time.monotonic() + WAIT_S, wanted.total()
+        end_s, left = time.monotonic() + WAIT_S, enough or wanted.total()
         with suppress(TimeoutError, BlockingIOError):
             for _ in range(MOST_PACKETS if left else 0):
                 # Answers that have waited while this thread had no processor still count.

@@ -21,6 +21,7 @@ from meshswarm.agent.network.echoes import (
     about_silence,
     answering,
     answering_in_full,
+    any_answers,
 )
 from meshswarm.agent.network.host_network import HostNetwork
 from meshswarm.agent.network.newcomers import Newcomers
@@ -157,7 +158,7 @@ class Traffic:
         if outlook is None or sum(not peer.is_down for peer in outlook.peers.values()) < 2:
             return False
         try:
-            return not await asyncio.to_thread(answering, outlook)
+            return not await asyncio.to_thread(any_answers, outlook)
         except OSError:  # the device is missing
             return True
 

@@ -28,7 +28,7 @@ class VolumeGroups(Protocol):
         """
 
     def is_given_up(self, group_id: str) -> bool:
-        """Return whether the group is being taken from this node, so that no lease is renewed."""
+        """Return whether the group's tasks must be cut off, so that no lease is renewed."""
 
     def has_any(self) -> bool:
         """Return whether this node owns a volume group that has a standby, or is a standby."""
@@ -44,7 +44,7 @@ def why_held_back(groups: VolumeGroups | None, record: TaskRecord) -> str:
 
 
 def is_given_up(groups: VolumeGroups | None, record: TaskRecord) -> bool:
-    """Return whether the task must be cut off now, because its group is taken from this node."""
+    """Return whether the task must be cut off now: its group is seized, or its mount has failed."""
     return bool(groups and record.assignment and groups.is_given_up(record.assignment.volume_group))
 
 

@@ -156,5 +156,5 @@ def leaving_out(view: View, lost: Sequence[NodeId]) -> Iterator[Command]:
         for row in owned:
             if row.takeover is not None:
                 yield CancelTakeover(id=row.id, takeover=row.takeover.number)
-    if any(row.policy.streams for row in view.volume_sets.values()):
+    if any(row.policy.streams or row.mirror for row in view.volume_sets.values()):
         yield DoubtStreams()

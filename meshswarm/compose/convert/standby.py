@@ -83,5 +83,6 @@ def standby_of(volumes: Section | None) -> StandbyPolicy | None:
         if "max_loss" in volumes.places:
             volumes.at("max_loss").fault("has no effect, since `standby: postgres` allows no loss")
         return StandbyPolicy(streams=True)
-    loss_s = volumes.get("max_loss", StandbyPolicy().max_loss_s)
-    return StandbyPolicy(copies=copies, max_loss_s=loss_s)
+    if (loss_s := volumes.get("max_loss")) is None:
+        return StandbyPolicy(copies=copies)
+    return StandbyPolicy(copies=copies, max_loss_s=loss_s, allows_loss=True)

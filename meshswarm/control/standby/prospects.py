@@ -72,9 +72,8 @@ def without_capacity(view: View, row: VolumeGroup) -> Prospect | None:
         whole_copies(view, row) if row.takeover else [standby.node_id for standby in row.standbys]
     )
     nodes = sorted(copy for copy in copies if can_start_groups(view, copy))
-    if row.takeover and row.stream.sync in nodes:
-        # Only this copy has all commits, and it cannot pass them on unless PostgreSQL runs there.
-        nodes = [row.stream.sync]
+    if row.takeover:  # only a synchronous copy has all writes
+        nodes = [node_id for node_id in nodes if node_id in row.synchronous] or nodes
     lack = lack_everywhere(lack_of_capacity(view, row, node) for node in nodes)
     if not lack or (row.takeover and row.takeover.is_accepted):
         return None

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from meshswarm.control.colocation.groups import tasks_named
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.standby.candidates import can_run
+from meshswarm.control.standby.candidates import can_run, is_mirrored
 from meshswarm.control.standby.wanted import (
     Wanted,
     Wishes,
@@ -151,6 +151,7 @@ def _create(state: PassState, wanted: Wanted) -> None:
         shape = ShapeVolumeGroup(
             id=group_id, node_id=primary, policy=wanted.policy, services=services
         )
+        shape = evolve(shape, is_mirrored=is_mirrored(view, view.nodes[primary], [*wanted.members]))
         state.do(evolve(shape, changes=changes, former_switches=_former_switches(view, services)))
 
 

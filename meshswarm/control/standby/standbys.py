@@ -29,7 +29,7 @@ from meshswarm.model.network import MAX_ADDRESSED_TASKS
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.service import RuntimeKind, Service
-from meshswarm.model.standby import CopyState, Standby, TakeoverKind, VolumeGroup
+from meshswarm.model.standby import Copying, CopyState, Standby, TakeoverKind, VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.store.lookups.standby import (
     addresses_in,
@@ -39,7 +39,7 @@ from meshswarm.store.lookups.standby import (
     standby_addresses,
     why_cannot_start,
 )
-from meshswarm.store.lookups.streams import streamed, why_no_groups
+from meshswarm.store.lookups.streams import can_keep_copy, streamed
 from meshswarm.store.topics.standby import CloseFailback, GuideStream, MoveVolumeGroup, SetStandbys
 from meshswarm.store.view import View
 
@@ -208,7 +208,7 @@ def _is_worth_keeping(view: View, row: VolumeGroup, standby: Standby) -> bool:
         return True
     node, last = view.nodes[standby.node_id], row.last_switch
     has_handed_over = last and (last.kind, last.source) == (TakeoverKind.PLANNED, node.id)
-    slows_commits = row.policy.streams and any(
+    slows_commits = row.copying is not Copying.SNAPSHOTS and any(
         x.kind is ConditionKind.LINK for x in node.conditions
     )
     return bool(has_handed_over) and node.state is not NodeState.DOWN and not slows_commits
@@ -251,9 +251,10 @@ def _counts_until_ms(row: VolumeGroup, standby: Standby, node: Node) -> int | No
     if node.is_unhealthy_for_groups or (is_down and is_off):
         return 0
     if is_down or is_off:
-        patience_ms = SHORT_PATIENCE_MS if is_off or row.policy.streams else PATIENCE_MS
+        is_urgent = is_off or row.copying is not Copying.SNAPSHOTS
+        patience_ms = SHORT_PATIENCE_MS if is_urgent else PATIENCE_MS
         return 0 if standby.state is CopyState.COPYING else node.since_ms + patience_ms
-    is_late = standby.state is CopyState.BEHIND or row.policy.streams
+    is_late = standby.state is CopyState.BEHIND or row.copying is not Copying.SNAPSHOTS
     is_stuck = is_late and standby.obstacle and not row.obstacle
     return standby.since_ms + SHORT_PATIENCE_MS if is_stuck else None
 
@@ -316,8 +317,7 @@ def is_unsuited(view: View, row: VolumeGroup) -> bool:
     if primary.availability is Availability.DRAIN or primary.is_shutting_down:
         return True
     # An engine that does not answer makes its node unhealthy once that has lasted.
-    has_pool = not why_no_groups(primary, streams=row.policy.streams)
-    is_judged = has_pool and RuntimeKind.DOCKER in primary.description.runtimes
+    is_judged = can_keep_copy(primary, row) and RuntimeKind.DOCKER in primary.description.runtimes
     return is_judged and not can_own(view, row)(primary)
 
 

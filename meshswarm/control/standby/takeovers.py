@@ -9,6 +9,7 @@ has reported that it has let its leases run out.
 from collections.abc import Mapping
 from enum import Enum, auto
 from functools import partial
+from math import inf
 
 from attrs import evolve
 
@@ -137,7 +138,7 @@ def patience_ms(view: View, row: VolumeGroup, policy: LivenessPolicy) -> int:
 def _fenced_ms(row: VolumeGroup, policy: LivenessPolicy, restart_ms: int = 0) -> int:
     # No grace period counts: the kernel cuts the tasks off, and those on shared storage get none.
     margin_ms = max(0, policy.fence_ms - FENCE_SLACK_MS) + KERNEL_SLACK_MS
-    lease_ms = round(1_000 * row.policy.lease_s) + restart_ms
+    lease_ms = round(1_000 * row.lease_s) + restart_ms
     return lease_ms + lease_ms // CLOCKS_APART + margin_ms
 
 
@@ -207,8 +208,9 @@ def wait_of(view: View, row: VolumeGroup, takeover: Takeover) -> Wait | None:
     if best is not None:
         return Wait.CONSENT
     takers = [standby.node_id for standby in takers_of(view, row)]
-    needs_sync = row.policy.streams and not takeover.is_accepted
-    return Wait.OFFER if (row.stream.sync in takers if needs_sync else takers) else Wait.COPY
+    if row.policy.streams and not takeover.is_accepted:
+        takers = [node_id for node_id in takers if node_id in row.synchronous]
+    return Wait.OFFER if takers else Wait.COPY
 
 
 def _switch_to_best(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:
@@ -236,7 +238,10 @@ def best_offer(view: View, row: VolumeGroup) -> tuple[NodeId, Offer] | None:
     def worth(node_id: NodeId, offer: Offer) -> tuple[object, ...]:
         has_space = not view.nodes[node_id].description.low_volume_pool
         fits = has_space and not lack_of_capacity(view, row, node_id)
-        return order_of(offer.snapshot)[:2], is_bearable(view, row, offer), fits, node_id
+        age: tuple[float, int] = order_of(offer.snapshot)[:2]
+        if row.mirror is not None:  # its number is the epoch in which the copy was last in sync
+            age = -(inf if offer.lacks_ms is None else offer.lacks_ms), age[1]
+        return age, is_bearable(view, row, offer), fits, node_id
 
     offers = [(copy.node_id, copy.offer) for copy in row.standbys if copy.offer is not None]
     up = [(node_id, offer) for node_id, offer in offers if _is_up(view, node_id)]
@@ -247,7 +252,8 @@ def best_offer(view: View, row: VolumeGroup) -> tuple[NodeId, Offer] | None:
 
 def _is_awaited(view: View, row: VolumeGroup) -> bool:
     """Return whether a standby that could take over may still offer a newer copy."""
-    if (sync := row.standby(row.stream.sync)) and sync.offer and _is_up(view, sync.node_id):
+    offering = (copy.node_id for copy in row.standbys if copy.offer and _is_up(view, copy.node_id))
+    if any(node_id in row.synchronous for node_id in offering):
         return False
     takers = takers_of(view, row)
     return any(taker.offer is None or not _is_up(view, taker.node_id) for taker in takers)
@@ -277,9 +283,9 @@ def _may_seize(view: View, row: VolumeGroup, now_ms: int) -> bool:
 
 def _is_new(row: VolumeGroup, standby: Standby, now_ms: int) -> bool:
     """Return whether the copy is in sync, or was so within half of `max_loss`."""
-    if row.policy.streams:
-        return standby.node_id == row.stream.sync
-    is_recent = now_ms - standby.since_ms < 1_000 * row.policy.max_loss_s / 2
+    if not row.max_loss_s:
+        return standby.node_id in row.synchronous
+    is_recent = now_ms - standby.since_ms < 1_000 * row.max_loss_s / 2
     return standby.state is CopyState.WHOLE or (standby.state is CopyState.BEHIND and is_recent)
 
 
@@ -447,6 +453,8 @@ def _seized_after_ms(view: View, row: VolumeGroup, takeover: Takeover, grace_ms:
         return grace_ms + STALL_MS
     if gives_no_snapshot(primary, row) and not takeover.snapshot:
         return 0
+    if row.mirror is not None and target.node_id in row.synchronous:  # a seizure loses nothing
+        return grace_ms + UNHEALTHY_MS
     if primary.suffers(ConditionKind.LINK):
         return grace_ms + (STALL_MS if takeover.snapshot else LOSSY_MS)
     is_sending = bool(takeover.snapshot) and not target.obstacle

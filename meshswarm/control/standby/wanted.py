@@ -102,9 +102,9 @@ def _wanted(slots: Sequence[tuple[ServiceSpec, int]]) -> Iterator[Wanted]:
     members = tuple(spec for _, spec in sorted({spec.name: spec for spec, _ in slots}.items()))
     if asked := [spec.standby for spec in members if spec.standby]:
         copies, loss_s = max(p.copies for p in asked), min(p.max_loss_s for p in asked)
-        policy = next(
-            (p for p in asked if p.streams), StandbyPolicy(copies=copies, max_loss_s=loss_s)
-        )
+        allows_loss = all(policy.allows_loss for policy in asked)
+        strictest = StandbyPolicy(copies=copies, max_loss_s=loss_s, allows_loss=allows_loss)
+        policy = next((p for p in asked if p.streams), strictest)
         names = frozenset(name for spec, slot in slots for name in volumes_in(spec, slot))
         yield Wanted(names=names, members=members, policy=policy)
 
@@ -146,7 +146,8 @@ def volume_groups_with(view: View, wanted: Wanted) -> list[VolumeGroup]:
         # PostgreSQL is copied only while it runs, so it cannot move to a service that it needs.
         stays = any(map(partners_of, users)) == row.policy.streams
         is_alike, own = row.policy.streams == wanted.policy.streams, wanted.names & {*row.names}
-        return bool(own), is_alike, has_own_snapshots(row), stays, len(row.names), row.id
+        worth = has_own_snapshots(row), row.mirror is not None
+        return bool(own), is_alike, worth, stays, len(row.names), row.id
 
     return sorted(rows.values(), key=rank, reverse=True) if len(rows) > 1 else [*rows.values()]
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping, Set
 
+from meshswarm.features.standby.mirror.interface import MirrorRole, MirrorStatus, Roles
 from meshswarm.ids import NodeId
 from meshswarm.model.standby import KEPT_PREFIX, CopyState, TakeoverKind, VolumeGroup, order_of
 from meshswarm.model.standby_messages import Listing
@@ -87,7 +88,20 @@ def unmeasured(row: VolumeGroup, me: NodeId) -> list[int]:
     lost = (
         switch for switch in row.history if switch.kind is TakeoverKind.LOST and switch.source == me
     )
+    lost = (switch for switch in lost if row.mirror is None or switch.lost_ms != 0)
     return [switch.epoch for switch in lost if switch.epoch and not switch.is_measured]
+
+
+def next_synchronous(roles: Roles, status: MirrorStatus) -> frozenset[NodeId] | None:
+    """Return the synchronous standbys of a mirror's next round; None if this round goes on."""
+    is_current = (status.epoch, status.round) == (roles.epoch, roles.round)
+    if status.role is not MirrorRole.PRIMARY or not is_current or roles.is_taking_over:
+        return None
+    copies = status.copies.items()
+    overdue = {node_id for node_id, copy in copies if copy.should_withdraw}
+    staying = frozenset() if roles.may_go_alone else roles.synchronous - overdue
+    named = staying.union(node_id for node_id, copy in copies if copy.is_in_sync)
+    return named if overdue or named != roles.synchronous else None
 
 
 def needs_takeover(row: VolumeGroup, me: NodeId) -> bool:

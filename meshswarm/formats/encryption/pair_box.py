@@ -1,5 +1,7 @@
 """Encrypt and authenticate small messages between two nodes, with their own keys."""
 
+import hmac
+
 from nacl.exceptions import CryptoError
 from nacl.public import Box, PrivateKey, PublicKey
 
@@ -12,6 +14,10 @@ class PairBox:
         secret = PrivateKey(own_secret)
         self._own, self._other = bytes(secret.public_key), other_public
         self._box = Box(secret, PublicKey(other_public))
+
+    def key_for(self, purpose: bytes) -> bytes:
+        """Return a key of 32 bytes that only the two nodes have. Each purpose has another one."""
+        return hmac.digest(self._box.shared_key(), purpose, "sha256")
 
     def seal(self, data: bytes) -> bytes:
         """Return a message that only the other node can open."""

@@ -332,7 +332,7 @@ def under_way(view: View, row: VolumeGroup, takeover: Takeover) -> GroupFinding:
         does = "returns to a snapshot" if target == primary else f"moves from {primary} to {target}"
         return found(Code.VOLUME_CHANGING, headline=f"{name} {does} once {step}")
     if row.is_seized:
-        said, lease = f"{primary} cuts off the tasks with {name}", seconds(row.policy.lease_s)
+        said, lease = f"{primary} cuts off the tasks with {name}", seconds(row.lease_s)
         more = (f"{takers} takes over in {lease}",)
         return found(
             Code.TAKEOVER_RUNNING, headline=said, reason=in_words(takeover.cause), more=more
@@ -365,7 +365,7 @@ def _awaiting_person(view: View, row: VolumeGroup, wait: Wait) -> tuple[str, tup
     best = best_offer(view, row)
     if wait is Wait.CONSENT and best is not None:
         taker, lack = name_of(view, best[0]), words.lack_of(view, row, best[1])
-        is_limited = not (row.policy.streams or row.policy.bears(best[1].lacks_ms))
+        is_limited = not (row.policy.streams or row.bears(best[1].lacks_ms))
         limit = f", and `max_loss` is {seconds(row.policy.max_loss_s)}" * is_limited
         remedy = _take_over(row, taker, f"it loses {lack}")
         return f"the copy on {taker} may lack {lack}{limit}", (remedy,)
@@ -484,7 +484,7 @@ def _unformed(view: View, wanted: Wanted) -> Iterator[GroupFinding]:
         why = f"the data that must move together is on {where}"
     elif node is not None and not can_keep(node, wanted.members):
         pool = node.description.volume_pool
-        lack = pool and (pool.stream_obstacle if wanted.policy.streams else pool.obstacle)
+        lack = pool and (pool.stream_obstacle if wanted.policy.streams else pool.lack)
         why = f"{where} has no volume pool" + (f" ({lack})" if lack else "")
     elif wanted.policy.streams and len(wanted.names) > 1:
         why = "`standby: postgres` copies only one volume"

@@ -60,7 +60,7 @@ FIELDS: Mapping[type, Reach] = {
         update rollback depends_on on_lost_node standby endpoint_mode backup autoscale task""",
         stacks="name stack labels priority",
     ),
-    StandbyPolicy: Reach("copies max_loss_s streams is_joint"),
+    StandbyPolicy: Reach("copies max_loss_s streams is_joint allows_loss"),
     service.TaskSpec: Reach(
         """image entrypoint command environment working_dir user ports mounts healthcheck
         healthcheck_disabled stop_signal stop_grace_period_s limits reservations restart constraints

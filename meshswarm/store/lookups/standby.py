@@ -95,7 +95,7 @@ def copied_ms(row: VolumeGroup, snapshot: str) -> int:
 
 def is_bearable(view: View, row: VolumeGroup, offer: Offer) -> bool:
     """Return whether the offer may take over without a user's word."""
-    return row.policy.bears(offer.lacks_ms) and not undone_by(view, row, offer)
+    return row.bears(offer.lacks_ms) and not undone_by(view, row, offer)
 
 
 def undone_by(view: View, row: VolumeGroup, offer: Offer) -> str:
@@ -108,6 +108,8 @@ def undone_by(view: View, row: VolumeGroup, offer: Offer) -> str:
         words = {TakeoverKind.LOST: "takeover", TakeoverKind.PLANNED: "move"}
         return words.get(row.last_switch.kind, "restore")
     if row.takeover is None or row.policy.streams or offer.lacks_ms is None:
+        return ""
+    if row.mirror is not None and offer.lacks_ms == 0:
         return ""
     # A backup is restored within an epoch. The offer's loss bounds the time of its snapshot.
     earliest_ms = row.takeover.last_seen_ms + row.takeover.unheard_ms - offer.lacks_ms

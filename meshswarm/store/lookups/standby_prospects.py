@@ -108,7 +108,7 @@ def _without_primary(view: View, row: VolumeGroup) -> Prospect:
             for node_id in whole
             if not is_lost(view, node_id)
         ]
-    if offers and not any(map(row.policy.bears, offers)):
+    if offers and not any(map(row.bears, offers)):
         lack = "confirmed commits" if row.policy.streams else "more writes than `max_loss` allows"
         return Prospect(f"the copy may lack {lack}", command, "to accept that")
     return Prospect(f"the standby on {_names(view, whole)} takes over")

@@ -5,7 +5,8 @@ from collections.abc import Iterable
 from meshswarm.model.backup import PLAN, Backup, Part
 from meshswarm.model.node import Node
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.standby import Copying, VolumeGroup
+from meshswarm.store.lookups.mirrors import can_mirror
 from meshswarm.store.view import View
 
 ARCHIVING_MS = 60_000
@@ -18,12 +19,20 @@ def streamed(specs: Iterable[ServiceSpec]) -> list[ServiceSpec]:
 
 
 def why_no_groups(node: Node, *, streams: bool) -> str:
-    """Return why the node cannot keep sets of this kind; "" if it can."""
+    """Return why the node cannot keep a new volume group of this kind; "" if it can."""
     pool = node.description.volume_pool
     if pool is None:
         return f"{node.name} has no volume pool, which needs Docker"
-    obstacle = pool.stream_obstacle if streams else pool.obstacle
+    obstacle = pool.stream_obstacle if streams else pool.lack
     return obstacle and f"{node.name} has no volume pool: {obstacle}"
+
+
+def can_keep_copy(node: Node, row: VolumeGroup) -> bool:
+    """Return whether the node has the kind of pool that this volume group lies in."""
+    pool = node.description.volume_pool
+    if pool is None or row.copying is Copying.STREAM:
+        return not why_no_groups(node, streams=True)
+    return can_mirror(node) if row.copying is Copying.MIRROR else not pool.obstacle
 
 
 def can_keep(node: Node, specs: Iterable[ServiceSpec]) -> bool:

@@ -70,7 +70,7 @@ def running_spec(view: View, task: Task) -> TaskSpec:
     """Return the spec by which the task runs: its revision's, with the `stop_after` it may need."""
     spec = view.spec_of(task).task
     if spec.mounts and (row := volume_group_of(view, task)) is not None:
-        lease_s = row.policy.lease_s
+        lease_s = row.lease_s
         return evolve(spec, stop_after_s=min(lease_s, spec.stop_after_s or lease_s))
     service = view.services.get(task.service_id) if spec.mounts else None
     return spec if service is None else fenced(service.spec, spec)

@@ -91,6 +91,8 @@ class ShapeVolumeGroup:
     former_switches: tuple[Switch, ...] = ()
     notes_stranded: bool = False
     """Whether the snapshots of users are retained if the group ends by releasing its volumes."""
+    is_mirrored: bool = False
+    """Whether a new volume group is mirrored. A group that exists stays as it is."""
 
 
 @frozen(kw_only=True)
@@ -190,7 +192,7 @@ class ReportPrimary:
     snapshot: str = ""
     """The last snapshot in this planned takeover."""
     positions: Mapping[str, int] = Factory(dict)
-    """In a streamed volume group, the position of each snapshot that is new in `kept`."""
+    """In a mirrored or streamed group, the position of each snapshot that is new in `kept`."""
 
 
 @frozen(kw_only=True)
@@ -251,6 +253,16 @@ class ReportLastWrite:
 
 
 @frozen(kw_only=True)
+class ReportMirror:
+    """End a round of a mirrored group, and name the standbys that have every synced write."""
+
+    id: str
+    node_id: NodeId
+    round: int
+    synchronous: tuple[NodeId, ...]
+
+
+@frozen(kw_only=True)
 class ReportSync:
     """End a round, and name the standby that has every confirmed commit from now on."""
 
@@ -296,6 +308,7 @@ GroupReport = (
     | ReportDropped
     | ReportFenced
     | ReportLastWrite
+    | ReportMirror
     | ReportSync
     | ReportServer
     | ReportArchive

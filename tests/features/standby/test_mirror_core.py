@@ -155,15 +155,13 @@ def test_a_former_primary_fails_its_flushes_and_loses_its_unanswered_tail():
     assert group.settle().images("a") == group.images("b") == {IMAGE: (8 * MIB, {0: page("x")})}
 
 
-def test_a_takeover_with_loss_retains_what_the_new_primary_lacks():
+def test_a_former_primary_gives_up_what_the_new_primary_lacks():
     group = Group().settle()
     group.decide(synchronous=frozenset())
     group.primary.write(0, page("x"))
-    name = group.primary.snapshot()
-    lost = group.images("a")[IMAGE]
-    group.take_over("b", lossy_epoch=1)
-    expected = {IMAGE: (8 * MIB, {}), "retained-1": lost, f"retained-{name}": lost}
-    assert expected == group.settle().images("a")
+    group.primary.snapshot()
+    group.take_over("b")
+    assert {IMAGE: (8 * MIB, {})} == group.settle().images("a")
 
 
 @pytest.mark.parametrize("keeps_record", [False, True])

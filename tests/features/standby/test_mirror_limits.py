@@ -19,7 +19,7 @@ import pytest
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
 from meshswarm.features.standby.agent.mirror import links, messages
 from meshswarm.features.standby.agent.mirror.client import MirrorClient
-from meshswarm.features.standby.agent.mirror.messages import MirrorPeer, VolumeState
+from meshswarm.features.standby.agent.mirror.messages import MirrorPeer, PoolLimits, VolumeState
 from meshswarm.features.standby.mirror.interface import MIB
 from tests.support.mirrors import GROUP, LOOPBACK, MirrorLog, lack, mirror_nodes, sh, until
 
@@ -64,9 +64,6 @@ async def test_an_app_can_take_what_the_host_has_and_gives_it_back(tmp_path):
         (folder / "big").unlink()
         await until(lambda: shutil.disk_usage(a.disk).free > host_bytes - 32 * MIB)
         await until(lambda: shutil.disk_usage(folder).free > shown_bytes - 16 * MIB)
-        await a.client.limit(GROUP, 10 * MIB)
-        await a.client.sync(GROUP)
-        assert 10 * MIB == shutil.disk_usage(folder).free
         async with a.opened() as files:
             assert not (files / "big").exists()
 
@@ -232,8 +229,8 @@ async def test_bad_requests_are_refused_and_the_process_goes_on(tmp_path, monkey
         with pytest.raises(Invalid, match="not valid"):
             await client._ask("_end")
         with pytest.raises(Unavailable, match="another mirror process uses"):
-            await MirrorClient(tmp_path / "second", a.disk / "pool", "a").start(0)
-        assert not await client.start(0)
+            await MirrorClient(tmp_path / "second", a.disk / "pool", "a").start(PoolLimits(0))
+        assert not await client.start(PoolLimits(0))
         assert {} == (await client.report()).groups
 
         monkeypatch.setattr(messages, "VERSION", 0)

@@ -110,7 +110,7 @@ async def test_a_single_node_mounts_again_after_a_kill_while_a_copy_holds_its_po
                 confirmed = await last_order(writer, 20)
                 await a.start()
         await log.tell(a)
-        assert orders_in(await a.client.mount(GROUP)) >= confirmed
+        assert orders_in((await a.client.mount(GROUP)).folder) >= confirmed
         assert 1 == len((await sh("losetup", "-j", a.disk / "pool/images.xfs")).splitlines())
 
 
@@ -310,7 +310,7 @@ async def test_the_watchdog_fails_a_volume_whose_disk_is_stuck_and_spares_the_pr
             finally:
                 await sh("fsfreeze", "--unfreeze", a.disk)
         assert watching.cancel()
-        assert orders_in(await a.client.mount(GROUP)) >= confirmed
+        assert orders_in((await a.client.mount(GROUP)).folder) >= confirmed
 
 
 async def test_a_volume_that_is_in_use_stays_until_its_node_is_no_longer_the_primary(tmp_path):

@@ -45,7 +45,7 @@ class Tenure:
     """One process's time as the primary of one epoch."""
 
     def __init__(self, roles: Roles, store: SimStore) -> None:
-        self.node_id, self.epoch, self.lossy_epoch = roles.primary, roles.epoch, roles.lossy_epoch
+        self.node_id, self.epoch = roles.primary, roles.epoch
         self.intervals = [Interval(store.images[IMAGE].contents())]
         self.first_names = set(store.images)
         self.requests = 0
@@ -63,6 +63,8 @@ class History:
         """Ordered by epoch, since a deposed primary may start again after its successor."""
         self._snapshots: dict[str, Contents] = {}
         self.deleted: set[str] = set()
+        self.lossy_epochs = {0}
+        """The epochs whose last writes a person has given up."""
 
     def begin(self, roles: Roles, store: SimStore) -> Tenure:
         """Judge the data with which a primary starts."""
@@ -87,7 +89,7 @@ class History:
             if IMAGE in (images := stores[node_id].images):  # or its disk has been replaced
                 state = images[IMAGE].surviving(lambda _: 0).contents()
                 who = f"the synchronous standby {node_id}"
-                self._check_flushes(who, state, images, tenures, roles.lossy_epoch)
+                self._check_flushes(who, state, images, tenures, roles.epoch)
 
     def check_existed(self, node_id: str, state: Contents) -> None:
         """Judge an image."""
@@ -105,11 +107,12 @@ class History:
             f"the primary {tenure.node_id} of epoch {tenure.epoch}",
             tenure.intervals[0].base,
         )
-        self._check_flushes(who, state, tenure.first_names, earlier, tenure.lossy_epoch)
+        self._check_flushes(who, state, tenure.first_names, earlier, tenure.epoch)
 
     def _check_flushes(
-        self, who: str, state: Contents, names: Iterable[str], tenures: list[Tenure], lossy: int
+        self, who: str, state: Contents, names: Iterable[str], tenures: list[Tenure], epoch: int
     ) -> None:
+        lossy = max(ended for ended in self.lossy_epochs if ended < epoch)
         for index, tenure in reversed(list(enumerate(tenures))):
             if tenure.answered is not None and tenure.epoch > lossy:
                 since = tenure.intervals[tenure.answered :]

@@ -385,10 +385,10 @@ class ModelLog:
         """Accept a loss, as a person would: rarely, or because the primary's data is gone."""
         is_gone = IMAGE not in self._world.hosts[roles.primary].store.images
         if is_gone or self._world.rng.random() < 0.03:
-            forced = _promoted(roles, node_id)._replace(lossy_epoch=roles.epoch)
-            self.decide("takeovers with loss", forced)
+            self._world.history.lossy_epochs.add(roles.epoch)
+            self.decide("takeovers with loss", _promoted(roles, node_id))
 
 
 def _promoted(roles: Roles, node_id: NodeId) -> Roles:
     standbys = roles.standbys - {node_id} | {roles.primary}
-    return Roles(roles.epoch + 1, 0, node_id, standbys, lossy_epoch=roles.lossy_epoch)
+    return Roles(roles.epoch + 1, 0, node_id, standbys)

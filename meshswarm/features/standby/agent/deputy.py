@@ -31,6 +31,7 @@ from meshswarm.formats.encryption.pair_box import PairBox
 from meshswarm.formats.linux_calls import memfd_create
 from meshswarm.ids import NodeId, node_id_of
 from meshswarm.mesh.keys import KeyPair, raw
+from meshswarm.model.network import STANDBY_PORT
 from meshswarm.model.standby import GroupPeer, VolumeGroup
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import GroupAssignment
@@ -133,8 +134,6 @@ def main() -> None:
 # host takes what arrives for an answer. A datagram is its sender's public key, and a box that only
 # the two nodes can make and open.
 
-PORT = 4755
-
 KNOCK_S = 2.0
 """The time between two empty datagrams to each peer. A kernel forgets a flow after 30 s."""
 
@@ -149,7 +148,11 @@ class OverlayDatagrams:
     """
 
     def __init__(
-        self, keys: KeyPair, path: Path, need_overlay: Callable[[bool], None], port: int = PORT
+        self,
+        keys: KeyPair,
+        path: Path,
+        need_overlay: Callable[[bool], None],
+        port: int = STANDBY_PORT,
     ) -> None:
         self.on_message: Callable[[NodeId, bytes], None] = lambda sender, data: None
         self._keys, self._path, self._need_overlay, self._port = keys, path, need_overlay, port

@@ -5,10 +5,9 @@ tasks does so at once. A primary saves a group's first standby only after the fe
 """
 
 import asyncio
-import errno
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -17,21 +16,23 @@ from attrs import evolve
 from meshswarm.agent.agent import Agent
 from meshswarm.agent.part_restarts import keep_up
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.agent.saved.state_file import ContactFile
 from meshswarm.agent.volumes.standby import CheckStart
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.copies import ATTEMPTS, Copies
 from meshswarm.features.standby.agent.deputy import Charge
-from meshswarm.features.standby.agent.pool import LivePool, Pool
+from meshswarm.features.standby.agent.mirrored.copies import MirrorCopies
+from meshswarm.features.standby.agent.mirrored.mirrors import Mirrors
+from meshswarm.features.standby.agent.mirrored.primaries import MirrorPrimaries
+from meshswarm.features.standby.agent.pool import Pool, Volumes
 from meshswarm.features.standby.agent.primaries import Primaries
 from meshswarm.features.standby.agent.promises import Datagrams, Promises, binding_of
+from meshswarm.features.standby.agent.saved_rows import SavedRows
 from meshswarm.features.standby.agent.start_checks import StartChecks
 from meshswarm.features.standby.agent.streams.copies import StreamCopies
 from meshswarm.features.standby.agent.streams.primaries import StreamPrimaries
 from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.formats import codec
-from meshswarm.formats.durable_file import replace_file, sync_folder
 from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import serve_call, serve_stream
@@ -40,7 +41,7 @@ from meshswarm.model.node_condition import ConditionKind, NodeCondition
 from meshswarm.model.postgres import FOLLOW
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.standby import LEASE_S, Copying, VolumeGroup
 from meshswarm.model.standby_messages import POLL, SEND, STATUS, CopyStatus
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import GroupAssignment
@@ -76,20 +77,29 @@ IMAGES_AGAIN_S = 60.0
 
 Fetch = Callable[[NeededImage], Awaitable[object]]
 Work = Callable[[], Coroutine[None, None, None]]
+Key = tuple[str, str]
+"""The kind of a coroutine's work, and the id of the volume group or node that it concerns."""
+
+
+async def _after(former: Sequence[asyncio.Task[None]], key: Key, work: Work) -> None:
+    """Work once the cancelled coroutines have ended. One may wait for a word of the log."""
+    if former:
+        await asyncio.wait(former)
+    await keep_up(str(key), work)
 
 
 class _Parts(NamedTuple):
     """The parts that work on one kind of volume group."""
 
-    pool: LivePool
-    primaries: Primaries | StreamPrimaries
-    copies: Copies | StreamCopies
+    pool: Volumes
+    primaries: MirrorPrimaries | Primaries | StreamPrimaries
+    copies: MirrorCopies | Copies | StreamCopies
 
 
 class GroupKeeper:
     """The agent's part for volume groups. `fetch` gets an image onto this node.
 
-    Without `servers`, the node must not offer to keep streamed groups.
+    Without `mirrors` or `servers`, the node must not offer to keep mirrored or streamed groups.
     """
 
     def __init__(
@@ -101,19 +111,20 @@ class GroupKeeper:
         *,
         is_supervised: bool = False,
         servers: Servers | None = None,
+        mirrors: Mirrors | None = None,
         check_start: CheckStart | None = None,
     ) -> None:
         me, host = agent.identity.node_id, agent.host
         self._agent, self._me, self._fetch, self._boot_ms = agent, me, fetch, host.boot_ms
-        self._folder = agent.data_dir / "standby"
+        self._files = SavedRows(agent.data_dir / "standby")
         self._disk = host.calls("volume groups", 1)
         self._latest: dict[str, VolumeGroup] = {}
         """The rows that a manager has last sent to this process."""
-        self._saved = self._load()
+        self._saved = self._files.load()
         self._unlimited = decide.without_standby(self._saved, me)
         """The volume groups whose lease does not run out."""
-        self.on_groups: Callable[[Sequence[GroupAssignment]], None] = lambda groups: None
-        """Is called with the volume groups that a manager sends."""
+        self.followers: list[Callable[[Sequence[GroupAssignment]], None]] = []
+        """Each is called with the volume groups that a manager sends."""
         self.spare: list[tuple[str, int]] = []
         """The groups and epochs whose old data may give way, as a manager has told this process."""
         self._images: tuple[NeededImage, ...] = ()
@@ -123,7 +134,7 @@ class GroupKeeper:
         self._nudges: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
         incarnation = agent.identity.incarnation
         self._promises = Promises(me, incarnation, self.rows, host.boot_ms, datagrams)
-        self._promises.renewed_ms |= self._renewed_earlier()
+        self._promises.renewed_ms |= self._files.renewals(self._saved)
         self._promises.is_supervised = is_supervised
         self._promises.is_vital = lambda: bool(self._latest) and agent.session.is_vital()
         self._owner = Primaries(me, pool, self.rows, host.wall_ms)
@@ -135,10 +146,20 @@ class GroupKeeper:
         serve_stream(agent.endpoint, SEND, self._owner.send)
         serve_call(agent.endpoint, STATUS, self._tell_status)
         agent.symptoms.sources.append(self._condition)
-        self._parts = {False: _Parts(pool, self._owner, self._copies)}
-        """The parts for groups that are copied by snapshots, and for those that are streamed."""
+        self._parts = {Copying.SNAPSHOTS: _Parts(pool, self._owner, self._copies)}
+        self._mirrored: MirrorPrimaries | None = None
         if servers is not None:
-            self._parts[True] = self._for_streams(servers)
+            self._parts[Copying.STREAM] = self._for_streams(servers)
+        if mirrors is not None:
+            self._parts[Copying.MIRROR] = self._for_mirrors(mirrors)
+
+    def _for_mirrors(self, mirrors: Mirrors) -> _Parts:
+        agent, me, boot_ms = self._agent, self._me, self._boot_ms
+        primaries = self._mirrored = MirrorPrimaries(me, mirrors, self.rows, boot_ms, self._propose)
+        primaries.is_cut_off = agent.traffic.is_cut_off if agent.traffic else None
+        mirrors.on_change = self._nudge
+        copies = MirrorCopies(me, mirrors, self._promises, boot_ms, self._why_unfit)
+        return _Parts(mirrors, primaries, copies)
 
     def _for_streams(self, servers: Servers) -> _Parts:
         agent, me = self._agent, self._me
@@ -163,7 +184,8 @@ class GroupKeeper:
         self._latest = {group.row.id: group.row for group in groups}
         self._news.set()
         self._seizures.set()
-        self.on_groups(groups)
+        for follow in self.followers:
+            follow(groups)
         images = tuple(dict.fromkeys(image for group in groups for image in group.images))
         if images != self._images:
             self._images = images
@@ -174,7 +196,7 @@ class GroupKeeper:
         row = self._latest.get(group_id)
         if row is None or row.primary != self._me or row.takeover is not None:
             return "it waits for the takeover of its volumes"
-        primaries = self._parts[row.policy.streams].primaries
+        primaries = self._parts[row.copying].primaries
         if row.is_ready and primaries.prepared.get(group_id) == row.revision:
             return ""
         return f"it waits until {row.title} is set up{row.obstacle and f': {row.obstacle}'}"
@@ -190,9 +212,10 @@ class GroupKeeper:
         return None if renewed_ms is None else max(0, self._boot_ms() - renewed_ms)
 
     def is_given_up(self, group_id: str) -> bool:
-        """Return whether the group is being taken from this node, so that no lease is renewed."""
+        """Return whether the group's tasks must be cut off, so that no lease is renewed."""
         row = self._latest.get(group_id)
-        return row is not None and row.is_seized
+        is_stale = self._mirrored is not None and self._mirrored.has_stale_tasks(group_id)
+        return is_stale or (row is not None and row.is_seized)
 
     def has_any(self) -> bool:
         """Return whether this node owns a volume group that has a standby, or is a standby."""
@@ -222,7 +245,8 @@ class GroupKeeper:
 
     async def run(self) -> None:
         """Work until cancelled."""
-        running: dict[Hashable, tuple[object, asyncio.Task[None]]] = {}
+        running: dict[Key, tuple[object, asyncio.Task[None]]] = {}
+        ending: dict[asyncio.Task[None], str] = {}
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_asking(), name="promises")
             group.create_task(self._keep_telling_lags(), name="lags of copies")
@@ -235,25 +259,31 @@ class GroupKeeper:
                 self._news.clear()
                 await self._save_latest()
                 wanted = self._wanted()
-                for key in [
-                    key for key in running if wanted.get(key, (None,))[0] != running[key][0]
-                ]:
-                    running[key][1].cancel()
-                    await asyncio.wait([running.pop(key)[1]])
+                for key, (phase, task) in list(running.items()):
+                    if key not in wanted or wanted[key][0] != phase:
+                        task.cancel()
+                        ending[running.pop(key)[1]] = key[1]
+                ending = {task: subject for task, subject in ending.items() if not task.done()}
                 for key, (phase, work) in wanted.items():
                     if key not in running:
-                        running[key] = phase, group.create_task(keep_up(str(key), work), name="set")
+                        former = [task for task, subject in ending.items() if subject == key[1]]
+                        running[key] = (
+                            phase,
+                            group.create_task(_after(former, key, work), name="set"),
+                        )
                 self._nudge_all()
 
-    def _wanted(self) -> dict[Hashable, tuple[object, Work]]:
+    def _wanted(self) -> dict[Key, tuple[object, Work]]:
         """Return the coroutines that must run, each after the value whose change restarts it."""
-        wanted: dict[Hashable, tuple[object, Work]] = {}
+        wanted: dict[Key, tuple[object, Work]] = {}
         for group_id, row in sorted(self._saved.items()):
             is_standby = row.standby(self._me) is not None
             phase = row.revision, is_standby, is_standby and row.is_lost, self._me in row.dropped
             wanted["volume group", group_id] = phase, partial(self._care_for, group_id)
-            _, primaries, copies = self._parts[row.policy.streams]
-            if isinstance(primaries, StreamPrimaries) and row.primary == self._me and row.names:
+            _, primaries, copies = self._parts[row.copying]
+            if isinstance(primaries, MirrorPrimaries):
+                wanted["mirror", group_id] = None, partial(primaries.keep_steering, group_id)
+            elif isinstance(primaries, StreamPrimaries) and row.primary == self._me and row.names:
                 wanted["server", group_id] = phase, partial(primaries.keep_watching, group_id)
             elif isinstance(copies, StreamCopies) and is_standby and not row.is_lost:
                 nudge = self._nudges[group_id].set
@@ -275,9 +305,15 @@ class GroupKeeper:
             for _, primaries, copies in self._parts.values():
                 primaries.forget(group_id)
                 copies.forget(group_id)
-        for nudge in self._nudges.values():
-            nudge.set()
+        for group_id in self._nudges:
+            self._nudge(group_id)
         self._agent.supervisor.look_at_leased()
+
+    def _nudge(self, group_id: str) -> None:
+        if (row := self._saved.get(group_id)) is not None:
+            self._nudges[group_id].set()
+            if row.mirror is not None and self._mirrored is not None:
+                self._mirrored.nudge(group_id)
 
     # --- one group --------------------------------------------------------------------------------
 
@@ -297,12 +333,13 @@ class GroupKeeper:
                     report = self._obstacle(row, error)
             if report is not None:
                 await self._propose(report)
-            is_urgent = row.takeover is not None or (row.primary == self._me and not row.is_ready)
+            is_prepared = group_id in self._parts[row.copying].primaries.prepared and row.is_ready
+            is_urgent = row.takeover is not None or (row.primary == self._me and not is_prepared)
             is_urgent &= (standby := row.standby(self._me)) is None or standby.offer is None
             await wait_at_most(HURRY_S if is_urgent and failures < 50 else POLL_S * 2, nudge.wait())
 
     async def _work(self, row: VolumeGroup) -> GroupReport | None:
-        _, primaries, copies = self._parts[row.policy.streams]
+        _, primaries, copies = self._parts[row.copying]
         if self._me in row.dropped or row.primary != self._me:
             primaries.forget(row.id)
         if row.standby(self._me) is not None:
@@ -323,7 +360,7 @@ class GroupKeeper:
 
     async def _last_write(self, row: VolumeGroup) -> ReportLastWrite | None:
         """Return the report that this node has retained the data of a lost epoch, if one is due."""
-        pool = self._parts[row.policy.streams].pool
+        pool = self._parts[row.copying].pool
         for epoch in decide.unmeasured(row, self._me):
             if await pool.retained(row.id, epoch) is not None:
                 return ReportLastWrite(id=row.id, node_id=self._me, epoch=epoch, written_ms=None)
@@ -345,7 +382,7 @@ class GroupKeeper:
 
     def _polled(self, primary: NodeId) -> list[VolumeGroup]:
         rows = (row for _, row in sorted(self._saved.items()) if row.primary == primary)
-        rows = (row for row in rows if not row.policy.streams)
+        rows = (row for row in rows if row.copying is Copying.SNAPSHOTS)
         return [row for row in rows if row.standby(self._me) is not None and not row.is_lost]
 
     async def _keep_polling(self, primary: NodeId) -> None:
@@ -370,10 +407,10 @@ class GroupKeeper:
     async def _keep_asking(self) -> None:
         while True:
             self._promises.ask()
-            is_short = any(row.policy.streams for row in self._saved.values())
+            is_short = any(row.lease_s < LEASE_S for row in self._saved.values())
             await asyncio.sleep(ASK_S / 2 if is_short else ASK_S)
             if self._promises.renewed_ms and self._agent.supervisor.alone_ms() > UNVOUCHED_MS:
-                await self._disk.finish(self._save_renewals, dict(self._promises.renewed_ms))
+                await self._disk.finish(self._files.save_renewals, dict(self._promises.renewed_ms))
 
     async def _keep_giving_up(self) -> None:
         """Cut off the tasks of seized groups, and report that a lease later. This needs no disk."""
@@ -419,27 +456,15 @@ class GroupKeeper:
 
     async def _tell_status(self, request: Request) -> Reply:
         rows = [row for row in self._saved.values() if row.standby(self._me) is not None]
-        found = {row.id: await self._parts[row.policy.streams].copies.status(row) for row in rows}
+        found = {row.id: await self._parts[row.copying].copies.status(row) for row in rows}
         return Reply(codec.unstructure(found, dict[str, CopyStatus]))
 
     # --- files ------------------------------------------------------------------------------------
 
-    def _load(self) -> dict[str, VolumeGroup]:
-        try:
-            rows = codec.decode(
-                (self._folder / "sets").read_bytes(), list[VolumeGroup], lenient=True
-            )
-        except FileNotFoundError:
-            return {}
-        except (OSError, codec.Undecodable) as error:  # without rows, this node promises nothing
-            log.warning("cannot read the saved volume groups: %s", error)
-            return {}
-        return {row.id: row for row in rows}
-
     async def _save_latest(self) -> None:
         while (rows := await self._with_leases(self._latest)) != self._saved:
             try:
-                await self._disk.finish(self._save, rows)
+                await self._disk.finish(self._files.save, rows)
             except OSError as error:
                 log.warning("cannot save the volume groups: %s", error)
                 await asyncio.sleep(POLL_S)
@@ -462,32 +487,3 @@ class GroupKeeper:
             return rows
         others = {key: row for key, row in rows.items() if key not in first}
         return others | {key: row for key, row in self._saved.items() if key in first}
-
-    def _save(self, rows: Mapping[str, VolumeGroup]) -> None:
-        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        try:
-            replace_file(
-                self._folder / "sets", codec.encode(list(rows.values()), list[VolumeGroup])
-            )
-        except OSError as error:
-            if error.errno != errno.ENOSPC:
-                raise
-            # A full disk must not keep the groups here. Without a file, the next process waits for
-            # a manager, and so cannot act on outdated rows either.
-            (self._folder / "sets").unlink(missing_ok=True)
-            sync_folder(self._folder)
-        for path in self._folder.glob("*.renewed"):
-            if path.stem not in rows:
-                path.unlink()
-
-    def _renewed_earlier(self) -> dict[str, int]:
-        """Return the renewals that an earlier process has noted while it had no manager."""
-        noted = {key: ContactFile(self._folder / f"{key}.renewed").load() for key in self._saved}
-        return {key: at_ms for key, at_ms in noted.items() if at_ms is not None}
-
-    def _save_renewals(self, renewed_ms: Mapping[str, int]) -> None:
-        try:
-            for group_id, at_ms in renewed_ms.items():
-                ContactFile(self._folder / f"{group_id}.renewed").save(at_ms)
-        except OSError as error:
-            log.warning("cannot note the promises of standbys: %s", error)

@@ -20,8 +20,8 @@ class Contents:
     """The snapshots that are complete and durable."""
 
 
-class LivePool(Protocol):
-    """Keeps the live data and the copies of groups, and shows live data to the engine as volumes.
+class Volumes(Protocol):
+    """Shows the live data of groups to the engine as volumes, and has their retained data.
 
     All errors are `MeshswarmError`s. A call may be cancelled, and the process may be killed, at any
     time. The change is then made wholly or not at all, or repeating the call completes it.
@@ -30,22 +30,6 @@ class LivePool(Protocol):
     @property
     def facts(self) -> PoolFacts:
         """Return what was last found out about the pool."""
-
-    async def contents(self, group_id: str) -> Contents:
-        """Return the node's data of a group. This is cheap enough to be called every second."""
-
-    async def begin(self, group_id: str, epoch: int, base: str | None) -> None:
-        """Create the live data, from the snapshot `base` or empty. There must be none yet.
-
-        `base` may also name retained data (`RETAINED_PREFIX`), which then becomes the live data.
-        """
-
-    async def retire(self, group_id: str, *, keeps: bool) -> None:
-        """End the live data, and remove the engine's volumes that show it.
-
-        If the node `keeps` it, the data is retained until a user drops it. Raises `Unavailable`
-        while a running container uses the data.
-        """
 
     async def retained(self, group_id: str, epoch: int) -> RetainedData | None:
         """Return the retained data of this epoch; None if there is none."""
@@ -69,6 +53,26 @@ class LivePool(Protocol):
 
     async def check_unused(self, volumes: Collection[str]) -> None:
         """Raise `Unavailable` if a running container mounts one of these volumes."""
+
+
+class LivePool(Volumes, Protocol):
+    """Keeps the live data of groups apart from their copies."""
+
+    async def contents(self, group_id: str) -> Contents:
+        """Return the node's data of a group. This is cheap enough to be called every second."""
+
+    async def begin(self, group_id: str, epoch: int, base: str | None) -> None:
+        """Create the live data, from the snapshot `base` or empty. There must be none yet.
+
+        `base` may also name retained data (`RETAINED_PREFIX`), which then becomes the live data.
+        """
+
+    async def retire(self, group_id: str, *, keeps: bool) -> None:
+        """End the live data, and remove the engine's volumes that show it.
+
+        If the node `keeps` it, the data is retained until a user drops it. Raises `Unavailable`
+        while a running container uses the data.
+        """
 
     async def delete(self, group_id: str, snapshots: Collection[str]) -> None:
         """Delete these snapshots."""

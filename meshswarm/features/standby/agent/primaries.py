@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping
 
 from meshswarm.errors import Conflict, Denied, MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
-from meshswarm.features.standby.agent.pool import Contents, LivePool, Pool
+from meshswarm.features.standby.agent.pool import Contents, LivePool, Pool, Volumes
 from meshswarm.formats import codec
 from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.ids import NodeId
@@ -209,6 +209,11 @@ async def set_up(pool: LivePool, row: VolumeGroup) -> None:
     # Volumes that never got into a group must be able to leave it, even if no pool can be made.
     if found.epoch != row.epoch and (row.names or row.started_epoch):
         await _begin(pool, row, found)
+    await place_volumes(pool, row)
+
+
+async def place_volumes(pool: Volumes, row: VolumeGroup) -> None:
+    """Let volumes join and leave the live data, and let the engine show those that stay."""
     if row.started_epoch < row.epoch:  # a kept snapshot may have volumes that have left since
         had = {
             name for snapshot in row.kept if snapshot.name == row.base for name in snapshot.names
@@ -228,10 +233,13 @@ async def _begin(pool: LivePool, row: VolumeGroup, found: Contents) -> None:
     """Create the live data of the row's epoch. Data that tasks have used is never made anew."""
     has_base = row.base in ("", *found.snapshots) or row.base.startswith(RETAINED_PREFIX)
     if row.started_epoch == row.epoch or not has_base:
-        raise Conflict(
-            f"{DATA_GONE} {row.title}",
-            hint="if no standby takes over, bring the pool back or stop this node",
-        )
+        raise data_gone(row)
     if found.epoch is not None:
         await pool.retire(row.id, keeps=found.epoch != row.spare_epoch)
     await pool.begin(row.id, row.epoch, row.base or None)
+
+
+def data_gone(row: VolumeGroup) -> Conflict:
+    """Return the error of a primary that lacks the data of the row's epoch."""
+    hint = "if no standby takes over, bring the pool back or stop this node"
+    return Conflict(f"{DATA_GONE} {row.title}", hint=hint)

@@ -57,7 +57,7 @@ class Question:
 
 def binding_of(row: VolumeGroup) -> int:
     """Return for how many milliseconds a promise about this volume group binds."""
-    lease_ms = round(1_000 * row.policy.lease_s)
+    lease_ms = round(1_000 * row.lease_s)
     return lease_ms + lease_ms // CLOCKS_APART + KERNEL_SLACK_MS
 
 
@@ -166,9 +166,9 @@ class Promises:
         if row.takeover is None or not row.is_lost:
             return row.standby(self._me) is not None
         is_bound = row.id in self._promised_ms and (
-            self._boot_ms() - self._promised_ms[row.id] < 1_000 * row.policy.lease_s
+            self._boot_ms() - self._promised_ms[row.id] < 1_000 * row.lease_s
         )
-        is_wanted = row.takeover.is_accepted or row.is_seized or row.stream.sync is not None
+        is_wanted = row.takeover.is_accepted or row.is_seized or bool(row.synchronous)
         return question.is_deputy and is_bound and not is_wanted
 
     def _note(self, standby: NodeId, answer: Question, rows: list[VolumeGroup]) -> None:

@@ -41,7 +41,7 @@ class Mirror:
         self._standby: StandbySide | None = None
         self._needs_role = False
         """Whether the disk has kept this node from taking its role, so that ticks try again."""
-        self._fault = ""
+        self._fault, self._has_failed = "", False
 
     def create(self, size: int) -> None:
         """Make the first image of a new volume group, or adopt the image that is in the store."""
@@ -99,12 +99,16 @@ class Mirror:
             return MirrorStatus(MirrorRole.NONE, 0, 0, data_epoch)
         status = MirrorStatus(MirrorRole.NONE, roles.epoch, roles.round, data_epoch)
         if (side := self._primary or self._standby) is None:
-            return status._replace(fault=self._fault)
+            return status._replace(fault=self._fault, has_failed=self._has_failed)
         status = status._replace(fault=side.fault, link_fault=side.link_fault)
-        if self._primary is None:
-            has_refused = roles.is_taking_over and data_epoch > 0
-            return status._replace(role=MirrorRole.STANDBY, has_refused=has_refused)
-        peers = self._primary.peers
+        if isinstance(side, StandbySide):
+            return status._replace(
+                role=MirrorRole.STANDBY,
+                has_refused=roles.is_taking_over and data_epoch > 0,
+                is_linked=side.is_linked,
+                received_bytes=side.received_bytes,
+            )
+        peers = side.peers
         is_overdue = any(peer.late_ticks >= self._limits.overdue_ticks for peer in peers.values())
         return status._replace(
             role=MirrorRole.PRIMARY,
@@ -133,14 +137,14 @@ class Mirror:
     def _end_role(self) -> None:
         side = self._primary or self._standby
         self._primary = self._standby = None
-        self._needs_role, self._fault = False, ""
+        self._needs_role, self._fault, self._has_failed = False, "", False
         if side is not None:
             side.close()
 
     def _fail(self, error: OSError) -> NotPrimary:
         """Stop serving, since the image may have lost writes. A new `Mirror` can try again."""
         self._end_role()
-        self._fault = f"the disk has failed: {error}"
+        self._fault, self._has_failed = f"the disk has failed: {error}", True
         return NotPrimary(self._fault)
 
     # --- requests of the file system --------------------------------------------------------------

@@ -61,9 +61,8 @@ class Roles(NamedTuple):
     """The standbys that have every answered flush."""
     is_taking_over: bool = False
     """Whether the standbys must refuse this epoch. A later round can call the takeover off."""
-    lossy_epoch: int = 0
-    """The last epoch that ended with a takeover by a copy that was not synchronous. A standby
-    retains data of this epoch or an earlier one before it catches up."""
+    may_go_alone: bool = False
+    """Whether the primary withdraws silent standbys itself. The log then relies on no standby."""
 
 
 class MirrorRole(StrEnum):
@@ -104,6 +103,12 @@ class MirrorStatus(NamedTuple):
     copies: frozendict[NodeId, CopyProgress] = frozendict()
     fault: str = ""
     """The fault of this node's disk or data."""
+    has_failed: bool = False
+    """Whether that fault has ended this node's time as the primary."""
+    is_linked: bool = False
+    """Whether this standby gets frames from its primary."""
+    received_bytes: int = 0
+    """The data that this standby's latest catch-up has received."""
     link_fault: str = ""
     """Why this node has given up a link since the last catch-up, such as for a bad frame."""
 

@@ -326,6 +326,9 @@ class PrimarySide:
         limits = self._limits
         for node_id, peer in self.peers.items():
             peer.late_ticks += peer.is_awaited
+            if self._roles.may_go_alone and peer.late_ticks >= limits.withdraw_ticks:
+                self._withdraw(peer)
+                self._answer_flushes()
             if peer.link is None:
                 peer.pause_ticks -= 1
                 if (peer.pause_ticks <= 0 or peer.is_awaited) and not self._roles.is_taking_over:

@@ -31,8 +31,14 @@ class StandbySide:
         self._is_unsynced = False
         self._rest_ticks = 0
         self.fault = self.link_fault = ""
+        self.received_bytes = 0
         if roles.is_taking_over and record.value.data_epoch:
             store.sync(IMAGE)
+
+    @property
+    def is_linked(self) -> bool:
+        """Return whether the primary's frames change this node's copy."""
+        return bool(self._target)
 
     def accept(self, link: MirrorLink, node_id: NodeId) -> None:
         """Take a link of the primary in place of the last one, or close it."""
@@ -70,6 +76,8 @@ class StandbySide:
                 self._check_range(first, len(payload))
                 self._store.write(self._target, first, payload)
                 self._is_unsynced = True
+                if self._target == STAGING:
+                    self.received_bytes += len(payload)
             elif kind == frames.FLUSH:
                 if self._is_unsynced:
                     self._store.sync(self._target)
@@ -100,22 +108,15 @@ class StandbySide:
         elif kind == frames.BEGIN and self._is_greeted:
             self._prepare_clone(frames.unpack_snapshots(payload, self._limits))
             self._target, self._size = STAGING, self._store.size(STAGING)
+            self.received_bytes = 0
         else:
             raise BadMirrorFrame(f"a link cannot begin with a frame of kind {kind}")
 
     def _prepare_clone(self, wanted: set[int]) -> None:
-        """Retain or delete what the primary lacks, and make the clone unless it exists."""
-        store, data_epoch = self._store, self._record.value.data_epoch
-        names = set(store.names())
-        retains = 0 < data_epoch <= self._roles.lossy_epoch
-        if retains and f"retained-{data_epoch}" not in names:
-            store.clone(IMAGE, f"retained-{data_epoch}")
+        """Delete the snapshots that the primary lacks, and make the clone unless it exists."""
+        store, names = self._store, set(self._store.names())
         for snapshot in frames.snapshots_in(names):
-            if snapshot in wanted:
-                continue
-            if retains and snapshot < frames.snapshot_id(data_epoch + 1, 0):
-                store.rename(image_name(snapshot), f"retained-{image_name(snapshot)}")
-            else:
+            if snapshot not in wanted:
                 store.delete(image_name(snapshot))
         if STAGING in names:
             return

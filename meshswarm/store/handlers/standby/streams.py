@@ -8,8 +8,9 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict
 from meshswarm.model.network import TASKS, free_address
-from meshswarm.model.standby import Archive, CopyState, KeptSnapshot, VolumeGroup
+from meshswarm.model.standby import Archive, Copying, CopyState, KeptSnapshot, VolumeGroup
 from meshswarm.model.task import Health, TaskState
+from meshswarm.store.handlers.standby.mirrors import doubted
 from meshswarm.store.handlers.standby.volume_groups import (
     MAX_MESSAGE,
     put_group,
@@ -126,11 +127,15 @@ def replace_data(transaction: Transaction, row: VolumeGroup) -> None:
 
 
 def doubt_all(transaction: Transaction, _: DoubtStreams) -> Effects:
-    """Clear `sync` in all volume groups, since lost log entries may have changed it."""
+    """Call no standby synchronous, since lost log entries may have withdrawn it."""
     view = transaction.view
-    for row in (group for group in sorted_groups(view) if group.policy.streams):
+    for row in (group for group in sorted_groups(view) if group.copying is not Copying.SNAPSHOTS):
         alone = with_sync(view, row, None)
-        stream = evolve(alone.stream, round=alone.stream.round + ROUNDS_OF_LOST_LOG)
+        if row.mirror is None:
+            stream = evolve(alone.stream, round=alone.stream.round + ROUNDS_OF_LOST_LOG)
+            alone = evolve(alone, stream=stream)
+        else:
+            alone = evolve(alone, mirror=doubted(row.mirror, ROUNDS_OF_LOST_LOG))
         standbys = tuple(evolve(standby, offer=None) for standby in alone.standbys)
-        put_group(transaction, evolve(alone, stream=stream, standbys=standbys, takeover=None))
+        put_group(transaction, evolve(alone, standbys=standbys, takeover=None))
     return ()

@@ -17,6 +17,7 @@ from meshswarm.model.standby import (
     MAX_HISTORY,
     RETAINED_PREFIX,
     Change,
+    Mirroring,
     Offer,
     Standby,
     Switch,
@@ -28,6 +29,7 @@ from meshswarm.model.standby import (
 )
 from meshswarm.store.commands import LoseTask
 from meshswarm.store.handlers.placements import lose_task
+from meshswarm.store.handlers.standby.mirrors import has_all_writes, next_epoch
 from meshswarm.store.handlers.standby.streams import without_archive
 from meshswarm.store.handlers.standby.volume_groups import (
     MAX_MESSAGE,
@@ -38,6 +40,7 @@ from meshswarm.store.handlers.standby.volume_groups import (
     with_standbys,
 )
 from meshswarm.store.handlers.volume_transfers import rebind
+from meshswarm.store.lookups.mirrors import refuses_epoch
 from meshswarm.store.lookups.standby import copied_ms, failback_of, find_volume_group
 from meshswarm.store.lookups.volume_transfers import is_being_restored, name_of, tasks_using
 from meshswarm.store.outcome import Effects
@@ -273,6 +276,8 @@ def _offer(view: View, row: VolumeGroup, command: ReportStandby) -> Offer | None
         return Offer(snapshot=snapshot, lacks_ms=0) if snapshot == takeover.snapshot else None
     if not row.can_start_from(snapshot) or (row.is_seized and not takeover.is_stopped):
         return None
+    if row.mirror is not None:
+        return _mirrored_offer(view, row, row.mirror, command)
     if row.may_have_other_writer:
         return Offer(snapshot=snapshot)
     if row.policy.streams:
@@ -283,15 +288,33 @@ def _offer(view: View, row: VolumeGroup, command: ReportStandby) -> Offer | None
         # The primary has begun with this very snapshot. The standby may have learned that late, and
         # log time pauses before a leader with a late clock.
         age_ms = max(age_ms or 0, view.clock_ms - last.at_ms)
-    primary = view.nodes.get(row.primary)
-    if age_ms is None or (primary is not None and primary.is_left_out):
-        return Offer(snapshot=snapshot)
+    return Offer(snapshot=snapshot, lacks_ms=_lacks_ms(view, row, command, age_ms))
+
+
+def _mirrored_offer(
+    view: View, row: VolumeGroup, mirror: Mirroring, command: ReportStandby
+) -> Offer | None:
+    if row.changes or not refuses_epoch(row):
+        return None
+    if has_all_writes(row, mirror, command.node_id) and not row.may_have_other_writer:
+        return Offer(snapshot=command.snapshot, lacks_ms=0)
+    since_ms = None if row.may_have_other_writer else mirror.withdrawn_ms.get(command.node_id)
+    lacks_ms = _lacks_ms(view, row, command, None if since_ms is None else view.clock_ms - since_ms)
+    return Offer(snapshot=command.snapshot, lacks_ms=None if lacks_ms is None else max(1, lacks_ms))
+
+
+def _lacks_ms(
+    view: View, row: VolumeGroup, command: ReportStandby, age_ms: int | None
+) -> int | None:
+    """Return the writes that a copy may lack, if it had all of them `age_ms` ago."""
+    takeover, primary = row.takeover, view.nodes.get(row.primary)
+    if takeover is None or age_ms is None or (primary is not None and primary.is_left_out):
+        return None
     lived_until_ms = max(takeover.last_seen_ms, view.clock_ms - command.silent_ms) + UNHEARD_MS
     if primary is not None and primary.restart_ms and not primary.is_shutting_down:
         # Its node has ended on purpose, and has left the tasks running with a longer lease.
         lived_until_ms += primary.restart_ms + round(1_000 * LEASE_S)
-    lacks_ms = lived_until_ms + takeover.unheard_ms - (view.clock_ms - age_ms)
-    return Offer(snapshot=snapshot, lacks_ms=max(0, lacks_ms))
+    return max(0, lived_until_ms + takeover.unheard_ms - (view.clock_ms - age_ms))
 
 
 def switch(transaction: Transaction, command: SwitchPrimary) -> Effects:
@@ -332,6 +355,8 @@ def switch(transaction: Transaction, command: SwitchPrimary) -> Effects:
         after = evolve(after, changes={**after.changes, **newer})
     if row.policy.streams and (takeover.kind is TakeoverKind.RESTORE or offer.lacks_ms != 0):
         after = without_archive(view, after)
+    if row.mirror is not None:
+        after = evolve(after, mirror=next_epoch(view, row, row.mirror, offer))
     state = "sick" if takeover.cause else "down"
     message = f"node {name_of(view, source)} is {state}, and {name_of(view, target)} has taken over"
     for task in tasks_using(view, source, row.volumes):
@@ -358,6 +383,8 @@ def _on_record(view: View, before: VolumeGroup, after: VolumeGroup) -> VolumeGro
     if len(earlier) >= MAX_HISTORY:
         earlier.remove(next((switch for switch in earlier if switch.lost_ms == 0), earlier[0]))
     ways_back = {TakeoverKind.LOST: before.epoch, TakeoverKind.PLANNED: before.failback_epoch}
+    if before.mirror is not None and last.lost_ms == 0:  # the lost primary retains nothing
+        ways_back[TakeoverKind.LOST] = before.failback_epoch
     return evolve(
         after,
         last_switch=last,

@@ -15,11 +15,14 @@ from meshswarm.model.standby import (
     Change,
     CopyState,
     KeptSnapshot,
+    Mirroring,
     Standby,
     TakeoverKind,
     VolumeGroup,
     is_snapshot_name,
 )
+from meshswarm.store.handlers.standby.mirrors import settled, with_synchronous
+from meshswarm.store.lookups.mirrors import refuses_epoch
 from meshswarm.store.lookups.standby import (
     find_volume_group,
     groups_by_volume,
@@ -34,6 +37,7 @@ from meshswarm.store.topics.standby import (
     DropSnapshot,
     KeepSnapshot,
     ReportDropped,
+    ReportMirror,
     ReportPrimary,
     ReportStandby,
     ReportStartCheck,
@@ -71,6 +75,8 @@ def put_group(transaction: Transaction, row: VolumeGroup) -> Effects:
             row = _with_stranded(row, row.kept)
         row = evolve(row, takeover=None, moves_to=None, kept=())
         row = with_standbys(transaction.view, row, ())
+    if row.mirror is not None:
+        row = settled(transaction.view, row, row.mirror)
     if row.is_ended and not row.dropped:
         transaction.drop_row(Table.VOLUME_SETS, row.id)
     else:
@@ -138,9 +144,11 @@ def shape(transaction: Transaction, command: ShapeVolumeGroup) -> Effects:
     _check_shape(view, row, command)
     if row is None:
         row = VolumeGroup(id=command.id, names=(), primary=command.node_id, revision=0)
-        row = evolve(row, former_switches=command.former_switches)
+        mirror = Mirroring(alone_ms=view.clock_ms) if command.is_mirrored else None
+        row = evolve(row, former_switches=command.former_switches, mirror=mirror)
     row = evolve(row, policy=command.policy, services=command.services)
-    row = evolve(row, notes_stranded=row.notes_stranded or command.notes_stranded)
+    notes_stranded = row.notes_stranded or command.notes_stranded or row.mirror is not None
+    row = evolve(row, notes_stranded=notes_stranded)
     if row.policy.streams:
         service = next((spec.name for spec in streamed(members_of(view, row))), "")
         row = evolve(row, stream=evolve(row.stream, service=service))
@@ -212,6 +220,8 @@ def report_primary(transaction: Transaction, command: ReportPrimary) -> Effects:
     takeover = row.takeover
     if takeover and takeover.number == command.takeover and is_snapshot_name(command.snapshot):
         is_due = takeover.kind is TakeoverKind.PLANNED and takeover.is_stopped
+        # From here on the standbys refuse the primary, so the target could not catch up any more.
+        is_due &= row.mirror is None or takeover.target in row.synchronous
         if is_due and not takeover.snapshot:
             takeover = evolve(takeover, snapshot=command.snapshot)
     row = evolve(row, kept=tuple(kept), takeover=takeover, obstacle="", changes={})
@@ -219,6 +229,16 @@ def report_primary(transaction: Transaction, command: ReportPrimary) -> Effects:
     if row.is_ended:  # each volume has left the group, or was deleted
         row = evolve(row, spare_epoch=row.epoch, dropped=(*row.dropped, row.primary))
     return put_group(transaction, row)
+
+
+def report_mirror(transaction: Transaction, command: ReportMirror) -> Effects:
+    """Begin the next round of a mirrored group, with these synchronous standbys."""
+    row = find_volume_group(transaction.view, command.id)
+    mirror, is_primary = row.mirror, row.primary == command.node_id
+    if mirror is None or mirror.round != command.round or refuses_epoch(row) or not is_primary:
+        raise Conflict(f"this report on {row.title} is outdated")
+    mirror = with_synchronous(transaction.view, mirror, command.synchronous)
+    return put_group(transaction, evolve(row, mirror=mirror))
 
 
 def report_start_check(transaction: Transaction, command: ReportStartCheck) -> Effects:

@@ -8,31 +8,26 @@ import asyncio
 import logging
 import secrets
 import time
-from collections import defaultdict
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Mapping
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from subprocess import PIPE
 
 from attrs import evolve
 
-from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.btrfs import system
 from meshswarm.features.standby.agent.btrfs.live_volumes import (
-    LiveVolume,
-    PoolEngine,
+    LIVE_FOLDERS,
     Require,
-    check_unmounted,
-    is_of_group,
-    taken,
 )
 from meshswarm.features.standby.agent.btrfs.retained import id_of_snapshot, publish, retained_of
 from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage, lack_for_folders
 from meshswarm.features.standby.agent.btrfs.system import PoolHealth
+from meshswarm.features.standby.agent.group_volumes import GroupVolumes, names_in
 from meshswarm.features.standby.agent.pool import Contents
 from meshswarm.features.standby.decide import bytes_to_run
 from meshswarm.formats.wording import size
@@ -57,19 +52,11 @@ SWEEP_S = 60.0
 CHECK_BYTES = 8 * MIB
 """How much of a snapshot arrives between two checks of the free space."""
 
-THREADS = 8
 
-
-def names_in(folder: Path) -> list[str]:
-    """Return the sorted names in a folder; none if it does not exist."""
-    return sorted(path.name for path in folder.iterdir()) if folder.exists() else []
-
-
-class BtrfsPool:
+class BtrfsPool(GroupVolumes):
     """The pool of a node. It exists on the disk only while it has data.
 
-    `labels_of` returns the labels for a new volume, `require` checks the space on the engine's
-    disk, and `on_facts` is called when `facts` have changed.
+    `on_facts` is called when `facts` have changed.
     """
 
     def __init__(
@@ -80,21 +67,16 @@ class BtrfsPool:
         require: Require,
         on_facts: Callable[[], None],
     ) -> None:
-        self._labels_of, self._require, self._on_facts = labels_of, require, on_facts
-        self._engine = PoolEngine(settings.docker_host, THREADS, me.cluster_id, me.node_id)
-        self._calls = Calls("volume pool", THREADS)
-        self._do = self._calls.finish
+        super().__init__(settings, me, labels_of, require)
+        self._on_facts = on_facts
         self._storage = Storage(settings, me, lambda: self._do(self._engine.pid))
-        self.root, self._where = self._storage.root, f"the volume pool of {me.name}"
+        self.root = self._storage.root
         self.keep_compacting = self._storage.keep_compacting
         self.facts = PoolFacts()
         self.health = PoolHealth()
-        self.sees_containers: Callable[[], bool] = lambda: False
-        """Returns whether the engine is silent, while the processes of containers can be seen."""
         self._engine_obstacle: str | None = None
         self._is_open, self._users = asyncio.Event(), 0
         self._storage_lock = asyncio.Lock()
-        self._volume_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
         self._contents: dict[str, Contents] = {}
         self._changes, self._sweep_at_s, self._low_until_s = 0, 0.0, 0.0
 
@@ -290,60 +272,11 @@ class BtrfsPool:
             else:
                 await self.discard(folder / "live")
 
-    def _volume(self, group_id: str, name: str) -> LiveVolume:
-        return LiveVolume(self._engine, self._calls, self.root / "sets" / group_id / "live", name)
+    def _in_place(self) -> AbstractAsyncContextManager[None]:
+        return self.used()
 
-    async def attach(self, group_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
-        """Let the engine's volume show its folder of the live data."""
-        labels = {**self._labels_of(volume), **self._engine.own_labels}
-        async with self._volume_locks[group_id], self.used():
-            await self._volume(group_id, volume).attach(
-                labels, self._require_space, adopts=adopts, must_exist=must_exist
-            )
-
-    async def show(self, group_id: str, volumes: Collection[str]) -> None:
-        """Make sure that the engine sees those of these volumes that are in the volume group.
-
-        A user may have pruned one, and the engine may have restarted in a new mount namespace.
-        """
-        async with self.used():
-            await self._open(creates=False)
-            present = await self._do(names_in, self.root / "sets" / group_id / "live" / "volumes")
-        for name in sorted(set(present).intersection(volumes)):
-            await self.attach(group_id, name, adopts=False, must_exist=True)
-
-    async def release(self, group_id: str, volume: str, *, keeps: bool) -> None:
-        """Take the volume out of the live data."""
-        async with self._volume_locks[group_id], self.used():
-            await self._volume(group_id, volume).release(self._require, keeps=keeps)
-
-    async def hide(self, group_id: str, volume: str) -> None:
-        """Remove the engine's volume if it points at the live folder, even a missing one."""
-        with translated(self._where):
-            await self._do(self._volume(group_id, volume).hide)
-
-    async def check_absent(self, group_id: str, volumes: Collection[str]) -> None:
-        """Raise `Conflict` if the engine has other data under one of these names."""
-        for name in volumes:
-            with translated(self._where):
-                found = await self._do(self._engine.volume, name)
-            if found is not None and not is_of_group(found, group_id):
-                raise taken(name)
-
-    def keep_logs(self, await_log: Callable[[str], None]) -> None:
-        """Call `await_log` in a thread before a volume takes an ended container with it."""
-        self._engine.await_log = await_log
-
-    async def check_unused(self, volumes: Collection[str]) -> None:
-        """Raise `Unavailable` if a running container mounts one of these volumes."""
-        check = check_unmounted if self.sees_containers() else self._engine.check_unused
-        with translated(self._where):
-            for name in volumes:
-                await self._do(check, name)
-
-    async def point(self, volume: str, folder: Path) -> None:
-        """Create a volume of the engine that shows a folder of the pool."""
-        await self._do(self._engine.point, volume, folder, self._engine.own_labels)
+    async def _expose(self, group_id: str) -> None:
+        await self._open(creates=False)
 
     # --- snapshots --------------------------------------------------------------------------------
 
@@ -384,6 +317,12 @@ class BtrfsPool:
             if not await self._do(retained.exists):
                 await system.run("btrfs", "subvolume", "snapshot", data, clone)
                 await self._do(publish, clone, retained, label)
+
+    async def clone(self, source: Path, target: Path) -> None:
+        """Let `target` be a writable snapshot of `source`, unless it exists."""
+        async with self.used():
+            if not await self._do(target.exists):
+                await system.run("btrfs", "subvolume", "snapshot", source, target)
 
     @asynccontextmanager
     async def frozen(self, group_id: str) -> AsyncIterator[Path]:
@@ -474,7 +413,7 @@ def _contents_of(folder: Path) -> Contents:
 
 
 def _make_live(new: Path, folder: Path, epoch: int) -> None:
-    for name in ("volumes", "labels", "moving", "scratch"):
+    for name in LIVE_FOLDERS:
         (new / name).mkdir(exist_ok=True)
     (new / "epoch").write_text(str(epoch))
     system.sync(new)

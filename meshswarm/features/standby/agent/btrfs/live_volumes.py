@@ -8,6 +8,7 @@ volume of that name is removed or overwritten only while that folder and the mar
 
 import json
 import logging
+import re
 import shutil
 import socket
 import struct
@@ -28,6 +29,8 @@ from meshswarm.features.standby.agent.btrfs import system
 from meshswarm.model.task import Reason
 
 log = logging.getLogger(__name__)
+
+LIVE_FOLDERS = ("volumes", "labels", "moving", "scratch")
 
 Require = Callable[[str, int], Awaitable[None]]
 """Raises unless there is space for the named data with this many bytes."""
@@ -216,6 +219,12 @@ class PoolEngine(VolumeEngine):
         with self._changes(Reason.MOUNT_FAILED) as client:
             client.create_volume(name, "local", options, {**labels, **own})
 
+    def volumes_of(self, group_id: str) -> list[str]:
+        """Return the names of the volumes that show data of the group."""
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            found = client.volumes()["Volumes"] or ()
+        return sorted(volume["Name"] for volume in found if is_of_group(volume, group_id))
+
     def check_unused(self, name: str) -> None:
         """Raise `Unavailable` if a running container mounts the volume."""
         for container in self.containers({"volume": [name]}):
@@ -270,5 +279,7 @@ class PoolEngine(VolumeEngine):
 
 def check_unmounted(name: str) -> None:
     """Raise `Unavailable` if a container mounts this volume of a group. This needs no engine."""
-    if any(f"/live/volumes/{name}/" in f"{container}/" for container in mounted_by_containers()):
+    # The root of a mirrored group's file system is the folder `live` itself.
+    folder = re.compile(rf"(.*/live)?/volumes/{re.escape(name)}(/.*)?")
+    if any(map(folder.fullmatch, mounted_by_containers())):
         raise Unavailable(f"a container still runs with {name}")

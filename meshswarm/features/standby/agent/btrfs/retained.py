@@ -48,11 +48,16 @@ def _described(path: Path) -> RetainedData | None:
         epoch=int(parts[3]),
         volumes=tuple(sorted(volume.name for volume in (path / "volumes").glob("*"))),
         at_ms=int(parts[4]),
-        snapshot_label=(path / LABEL_FILE).read_text() if parts[2] else None,
+        snapshot_label=_label_in(path) if parts[2] else None,
     )
     sizes, written_ms = _measured(path / "volumes")
     size_bytes = None if written_ms is None else sum(sizes.values())
     return evolve(retained, sizes=sizes, size_bytes=size_bytes, written_ms=written_ms)
+
+
+def _label_in(path: Path) -> str:
+    """Return the label of a former snapshot. A mirror's clone gets it only after its mount."""
+    return (path / LABEL_FILE).read_text() if (path / LABEL_FILE).exists() else ""
 
 
 def publish(clone: Path, retained: Path, label: str) -> None:

@@ -1,7 +1,7 @@
 """Let clients list, read and remove this node's retained data, and let restores use its copies."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing
 from pathlib import Path
 from typing import Protocol
@@ -9,14 +9,17 @@ from typing import Protocol
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool, names_in
+from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.features.standby.agent.btrfs.retained import retained_in, snapshot_sizes
 from meshswarm.features.standby.agent.btrfs.system import PoolHealth
+from meshswarm.features.standby.agent.group_volumes import names_in
+from meshswarm.features.standby.agent.mirrored.mirror_pool import OPENED, MirrorPool
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.backup import Origin, OriginKind
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.standby_messages import (
     LIST_RETAINED,
     READ_RETAINED,
@@ -120,37 +123,48 @@ class RetainedCalls:
 
 
 class PoolCopies:
-    """The copies in a pool. An opened one is the writable snapshot `asides/opened-ID`."""
+    """The copies in a node's pools. An opened one is the writable clone `asides/opened-ID`."""
 
-    def __init__(self, pool: BtrfsPool, *others: RetainingPool) -> None:
-        self._pools = (pool, *others)
-        self._pool, self._retained = pool, pool.root / "asides"
+    def __init__(
+        self,
+        pool: BtrfsPool,
+        mirrors: MirrorPool,
+        rows: Callable[[], Mapping[str, VolumeGroup]],
+        *others: RetainingPool,
+    ) -> None:
+        self._pools = (pool, mirrors, *others)
+        self._pool, self._mirrors, self._rows = pool, mirrors, rows
 
     async def folder_of(self, origin: Origin, volume: str) -> Path:
         """Return the folder that a volume has in a copy. Raises `Conflict` if it is gone."""
         group_id, _, snapshot = origin.key.partition("/")
         pool = await pool_with(self._pools, group_id)
-        top = pool.root / "asides" / group_id
+        top: Path | None = pool.root / "asides" / group_id
         if origin.kind is OriginKind.SNAPSHOT:
-            top = self._pool.root / "sets" / group_id / "snapshots" / snapshot / "data"
+            top = await self._snapshot_folder(group_id, snapshot)
         async with pool.used():
-            if volume not in await asyncio.to_thread(names_in, top / "volumes"):
+            if top is None or volume not in await asyncio.to_thread(names_in, top / "volumes"):
                 raise Conflict(f"this copy of {volume} is gone", hint="meshswarm backup ls")
         return top / "volumes" / volume
 
+    async def _snapshot_folder(self, group_id: str, name: str) -> Path | None:
+        if (row := self._rows().get(group_id)) is None or row.mirror is None:
+            return self._pool.root / "sets" / group_id / "snapshots" / name / "data"
+        position = next((kept.position for kept in row.kept if kept.name == name), 0)
+        return await self._mirrors.show_snapshot(group_id, position)
+
     async def open(self, origin: Origin, volume: str, staging: str, staged: str) -> bool:
-        """Let the engine's volume `staged` show a volume of the copy, if that lies on btrfs."""
+        """Let the engine's volume `staged` show a volume of the copy, if its pool can clone."""
         source = (await self.folder_of(origin, volume)).parents[1]
-        if not source.is_relative_to(self._pool.root):
-            return False
-        clone = self._retained / f"opened-{staging}"
-        async with self._pool.used():
-            if not await asyncio.to_thread(clone.exists):
-                await system.run("btrfs", "subvolume", "snapshot", source, clone)
-            await self._pool.point(staged, clone / "volumes" / volume)
-        return True
+        for pool in (self._pool, self._mirrors):
+            if source.is_relative_to(pool.root):
+                await pool.clone(source, clone := pool.root / "asides" / f"{OPENED}{staging}")
+                await pool.point(staged, clone / "volumes" / volume)
+                return True
+        return False
 
     async def close(self, staging: str) -> None:
         """Delete an opened copy, if there is one."""
+        await self._mirrors.discard(self._mirrors.root / "asides" / f"{OPENED}{staging}")
         async with self._pool.used():
-            await self._pool.discard(self._retained / f"opened-{staging}")
+            await self._pool.discard(self._pool.root / "asides" / f"{OPENED}{staging}")

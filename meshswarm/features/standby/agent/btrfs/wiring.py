@@ -1,5 +1,6 @@
-"""Give an agent its pool."""
+"""Give an agent its pools."""
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -15,6 +16,8 @@ from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.features.standby.agent.btrfs.retained_calls import RetainedCalls, RetainingPool
 from meshswarm.features.standby.agent.btrfs.system import FULL, use_of
+from meshswarm.features.standby.agent.mirrored.mirror_pool import MirrorPool
+from meshswarm.mesh.keys import KeyPair
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Reason
@@ -22,39 +25,50 @@ from meshswarm.store.assignments import Assignment
 from meshswarm.store.lookups.volumes import name_for, slot_of
 
 
-def add_pool(agent: Agent, *others: RetainingPool) -> BtrfsPool:
-    """Create the pool of an agent that has an engine, and let the agent run and describe it.
+def add_pools(agent: Agent, keys: KeyPair, *others: RetainingPool) -> tuple[BtrfsPool, MirrorPool]:
+    """Create the pools of an agent that has an engine, and let the agent run and describe them.
 
     Clients also reach the retained data of the `others`.
     """
-    pool = BtrfsPool(
-        agent.settings,
-        agent.identity,
-        partial(labels_of, agent),
-        lambda what, size: agent.space.require(what, engine_bytes=size),
-        agent.session.describe_again,
-    )
+    settings, me, on_facts = agent.settings, agent.identity, agent.session.describe_again
+
+    async def require(what: str, size: int) -> None:
+        await agent.space.require(what, engine_bytes=size)
+
+    labels = partial(labels_of, agent)
+    pool = BtrfsPool(settings, me, labels, require, on_facts)
+    mirrors = MirrorPool(settings, me, agent.data_dir, keys, labels, require, on_facts)
 
     def is_low() -> bool:
         is_full = any(other.health.condition() is FULL for other in others)
-        return is_full or bool(pool.facts.low_space or agent.space.low)
+        return is_full or bool(pool.facts.low_space or mirrors.facts.low_space or agent.space.low)
 
-    roots = [pool.root, *(other.root for other in others)]
-    use = UseSurvey(is_low, partial(use_of, roots), agent.session.describe_again)
+    def measure() -> dict[str, int]:
+        return dict(Counter(use_of(x.root for x in (pool, *others))) + Counter(mirrors.use()))
 
-    async def described(facts: NodeDescription) -> NodeDescription:
-        return evolve(facts, volume_pool=await pool.look(), pool_use=use.found)
+    use = UseSurvey(is_low, measure, on_facts)
+
+    async def described(description: NodeDescription) -> NodeDescription:
+        facts = await pool.look()
+        facts = evolve(
+            facts,
+            low_space=facts.low_space or mirrors.facts.low_space,
+            mirror_obstacle=facts.stream_obstacle or await mirrors.obstacle(),
+        )
+        return evolve(description, volume_pool=facts, pool_use=use.found)
 
     docker = cast(DockerRuntime, agent.runtimes[RuntimeKind.DOCKER])
-    docker.volumes.show_group = partial(_show, pool)
-    pool.sees_containers = lambda: bool(docker.board.silence) and docker.board.sees_tasks
-    agent.symptoms.sources.append(pool.health.condition)
-    RetainedCalls(pool, *others).serve(agent.endpoint)
+    docker.volumes.show_group = partial(_show, pool, mirrors)
+    for each in (pool, mirrors):
+        each.sees_containers = lambda: bool(docker.board.silence) and docker.board.sees_tasks
+        agent.symptoms.sources.append(each.health.condition)
+    RetainedCalls(pool, mirrors, *others).serve(agent.endpoint)
     agent.describers.append(described)
     agent.parts["volume pool"] = pool.run
+    agent.parts["mirrors"] = mirrors.run
     agent.parts["pool compaction"] = pool.keep_compacting
     agent.parts["pool use"] = use.run
-    return pool
+    return pool, mirrors
 
 
 def labels_of(agent: Agent, volume: str) -> Mapping[str, str]:
@@ -69,11 +83,10 @@ def labels_of(agent: Agent, volume: str) -> Mapping[str, str]:
     return {}
 
 
-async def _show(pool: BtrfsPool, assignment: Assignment) -> None:
+async def _show(pool: BtrfsPool, mirrors: MirrorPool, assignment: Assignment) -> None:
+    group_id, names = assignment.volume_group, [str(x.source) for x in assignment.spec.mounts]
     with as_failure():
-        await pool.show(
-            assignment.volume_group, [str(mount.source) for mount in assignment.spec.mounts]
-        )
+        await (mirrors if mirrors.has(group_id) else pool).show(group_id, names)
 
 
 @contextmanager

@@ -5,9 +5,9 @@ import json
 import signal
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from meshswarm.agent.network.netserver.directory import Directory
 from meshswarm.agent.network.netserver_client import start_apart
@@ -15,11 +15,12 @@ from meshswarm.agent.runtimes import procfs
 from meshswarm.errors import Conflict, Invalid, NotFound, OutcomeUnknown, Unavailable
 from meshswarm.features.standby.agent.mirror import messages
 from meshswarm.features.standby.agent.mirror.messages import (
+    ASIDES,
     DEVICES,
-    VOLUMES,
     GroupReport,
     MirrorPeer,
     MirrorReport,
+    PoolLimits,
 )
 from meshswarm.features.standby.mirror.interface import Roles
 
@@ -28,6 +29,9 @@ PROGRAM = "meshswarm.features.standby.agent.mirror.process"
 HUNG_S = 60.0
 """The silence after which the process counts as hung. An abort costs all tasks a restart, and a
 slow disk must not cause one."""
+
+LOOK_S = 2.0
+"""The longest time between two reports. The free space changes without a notice."""
 
 END_S = 30.0
 """How long to wait for the end of the process."""
@@ -46,20 +50,24 @@ the containers, and before the network and the disks."""
 _ERRORS = {kind.code: kind for kind in (Invalid, NotFound, Unavailable)}
 
 
+class Mounted(NamedTuple):
+    """A mount of ext4, in the namespace of the mirror process."""
+
+    device: str
+    folder: Path
+
+
 class MirrorClient:
     """The node's handle of its mirror process. It keeps nothing open between calls.
 
-    The pool and the mounts are in `folder`, in the mount namespace of `namespace_pid` if that is
-    given. All errors are `MeshswarmError`s. Calls have no time limit, since a flush may wait for
-    the log. A call that is cancelled goes on in the process. All but `snapshot` may be repeated.
+    The pool and the mounts are in `folder`. All errors are `MeshswarmError`s. Calls have no time
+    limit, since a flush may wait for the log. A call that is cancelled goes on in the process. All
+    but `snapshot` may be repeated.
     """
 
-    def __init__(
-        self, data_dir: Path, folder: Path, node_id: str, namespace_pid: int | None = None
-    ) -> None:
+    def __init__(self, data_dir: Path, folder: Path, node_id: str) -> None:
         self._directory = Directory(data_dir, "mirror")
         self._folder, self._node_id = folder.absolute(), node_id
-        self._entering = ["nsenter", f"--target={namespace_pid}", "--mount"] * bool(namespace_pid)
         self._starting = asyncio.Lock()
 
     # --- the process ------------------------------------------------------------------------------
@@ -70,8 +78,8 @@ class MirrorClient:
         noted = self._directory.noted()
         return noted[0] if noted and noted[0].is_alive else None
 
-    async def start(self, spared_bytes: int) -> bool:
-        """Start the process unless it runs. Apps will leave `spared_bytes` of the disk free.
+    async def start(self, limits: PoolLimits) -> bool:
+        """Start the process unless it runs.
 
         Returns whether it is new. All earlier mounts have failed then, and it knows no group.
         """
@@ -79,7 +87,7 @@ class MirrorClient:
             if self.process:
                 return False
             try:
-                await asyncio.to_thread(self._launch, spared_bytes)
+                await asyncio.to_thread(self._launch, limits)
                 await self.report()
             except (OSError, subprocess.SubprocessError, Unavailable) as error:
                 reason = await asyncio.to_thread(self._directory.last_words) or error
@@ -88,11 +96,11 @@ class MirrorClient:
                 ) from error
             return True
 
-    def _launch(self, spared_bytes: int) -> None:
+    def _launch(self, limits: PoolLimits) -> None:
         self._abort()
         with self._directory.listen() as control:
-            arguments = (self._node_id, self._folder, spared_bytes, control.fileno())
-            command = [*self._entering, sys.executable, "-P", "-m", PROGRAM, *map(str, arguments)]
+            arguments = (self._node_id, self._folder, control.fileno(), *limits)
+            command = [sys.executable, "-P", "-m", PROGRAM, *map(str, arguments)]
             start_apart(command, [control.fileno()], self._directory, SCOPED)
 
     async def stop(self) -> None:
@@ -106,8 +114,6 @@ class MirrorClient:
         await asyncio.to_thread(self._abort)
 
     def _abort(self) -> None:
-        if process := self.process:
-            procfs.send(process, signal.SIGKILL)
         # A thread that waits in the kernel keeps the connections open, until they are aborted.
         self._abort_connections(list((self._folder / DEVICES).glob("*")))
         self._directory.kill()
@@ -115,11 +121,16 @@ class MirrorClient:
     def _abort_connections(self, devices: list[Path]) -> None:
         if devices:
             aborting = ("umount", "--force", "--lazy", "--no-canonicalize", "--internal-only")
+            process = self.process  # an earlier node may have had another mount namespace
+            entering = ("nsenter", f"--target={process.pid}", "--mount") if process else ()
             # It fails for a file that is no longer mounted.
-            subprocess.run([*self._entering, *aborting, *devices], capture_output=True, check=False)
+            subprocess.run([*entering, *aborting, *devices], capture_output=True, check=False)
 
-    async def watch(self, hung_s: float = HUNG_S) -> str:
-        """Return the reason once the process has ended, or has hung and is aborted.
+    async def watch(
+        self, hung_s: float = HUNG_S, note: Callable[[MirrorReport], None] = lambda report: None
+    ) -> str:
+        """Give each report to `note`. Return the reason once the process has ended, or has hung and
+        is aborted.
 
         If only a group's thread is stuck for twice that time, only that volume is made to fail. A
         wait for a standby or for disk space does not count.
@@ -128,7 +139,7 @@ class MirrorClient:
         while misses < rounds:  # one timeout may also mean that this process was paused
             try:
                 async with asyncio.timeout(hung_s / rounds):
-                    report = await self.report(change, hung_s / rounds / 2)
+                    report = await self.report(change, min(LOOK_S, hung_s / rounds / 2))
             except TimeoutError:
                 misses += 1
             except Unavailable:
@@ -139,6 +150,7 @@ class MirrorClient:
                 misses += 1
             else:
                 change, misses = report.change, 0
+                note(report)
                 stuck = [name for name, time_s in report.stalled_s.items() if time_s > 2 * hung_s]
                 devices = [self._folder / DEVICES / name for name in stuck]
                 await asyncio.to_thread(self._abort_connections, devices)
@@ -169,10 +181,18 @@ class MirrorClient:
         answer = await self._ask("tell", group=group, roles=roles, peers=peers)
         return messages.group_from(answer)
 
-    async def mount(self, group: str) -> Path:
-        """Mount the primary's image, also in place of a failed mount, and return the folder."""
-        await self._ask("mount", group=group)
-        return self._folder / VOLUMES / group
+    async def look(self, group: str) -> GroupReport:
+        """Describe a volume group, also one that the process has not been told of."""
+        return messages.group_from(await self._ask("look", group=group))
+
+    async def revert(self, group: str, source: str, *, is_aside: bool) -> None:
+        """Replace the image by a snapshot or an aside. The next word must begin a new epoch."""
+        await self._ask("revert", group=group, source=source, is_aside=is_aside)
+
+    async def mount(self, group: str) -> Mounted:
+        """Mount the primary's image, also in place of a failed mount."""
+        device = await self._ask("mount", group=group)
+        return Mounted(device, messages.live_folder(self._folder, group))
 
     async def unmount(self, group: str, *, is_forced: bool = False) -> None:
         """Unmount the image. Raises `Unavailable` while it is in use, unless this `is_forced`."""
@@ -181,10 +201,6 @@ class MirrorClient:
     async def sync(self, group: str) -> None:
         """Return once the synchronous standbys have all that was written to the volume."""
         await self._ask("sync", group=group)
-
-    async def limit(self, group: str, free_bytes: int | None) -> None:
-        """Let the volume show at most this free space, such as that of its fullest standby."""
-        await self._ask("limit", group=group, free_bytes=free_bytes)
 
     async def snapshot(self, group: str) -> str:
         """Take a snapshot on the primary and its standbys, and return its name."""
@@ -199,8 +215,24 @@ class MirrorClient:
         await self._ask("delete_snapshot", group=group, name=name)
 
     async def close(self, group: str, *, deletes: bool = False) -> None:
-        """Unmount and stop a group. If this `deletes`, its snapshots and retained data go too."""
+        """Unmount and stop a group. If this `deletes`, its image and snapshots go too."""
         await self._ask("close", group=group, deletes=deletes)
+
+    async def set_aside(self, group: str | None, image: str, name: str) -> None:
+        """Create the *aside* `name` unless it exists: a clone of a group's image or of an aside."""
+        await self._ask("set_aside", group=group, image=image, name=name)
+
+    async def asides(self) -> list[str]:
+        """Return the names of the asides."""
+        return list(await self._ask("asides"))
+
+    async def mount_aside(self, name: str) -> Mounted:
+        """Mount an aside, unless it is mounted."""
+        return Mounted(await self._ask("mount_aside", name=name), self._folder / ASIDES / name)
+
+    async def delete_aside(self, name: str) -> None:
+        """Unmount and delete an aside, if it exists."""
+        await self._ask("delete_aside", name=name)
 
     async def _ask(self, request: str, /, **arguments: object) -> Any:
         line = messages.encode(

@@ -21,10 +21,10 @@ from meshswarm.features.standby.agent.mirror.guards import HELPERS, fulfil
 from meshswarm.features.standby.agent.mirror.links import TlsLink
 from meshswarm.features.standby.agent.mirror.messages import (
     DEVICES,
-    VOLUMES,
     GroupReport,
     MirrorPeer,
     VolumeState,
+    live_folder,
 )
 from meshswarm.features.standby.agent.mirror.pool import ImageFiles, ImagePool
 from meshswarm.features.standby.agent.mirror.volume import RELEASE_S, FuseFile, MountedVolume
@@ -48,11 +48,10 @@ class GroupThread:
         self, name: str, node_id: str, pool: ImagePool, folder: Path, changed: Callable[[], None]
     ) -> None:
         self._name, self._node_id, self._pool, self._changed = name, node_id, pool, changed
-        self._device, self._folder = folder / DEVICES / name, folder / VOLUMES / name
+        self._device, self._folder = folder / DEVICES / name, live_folder(folder, name)
         self.images = ImageFiles(pool, name)
         self.mirror = Mirror(NodeId(node_id), self.images, self)
         self.peers: Mapping[str, MirrorPeer] = {}
-        self.most_free_bytes: int | None = None
         self._links: dict[int, TlsLink] = {}
         self._dial_faults: dict[str, str] = {}
         self._file: FuseFile | None = None
@@ -108,18 +107,31 @@ class GroupThread:
         self.call(tell)
         return self.report
 
-    def mount(self) -> None:
-        """Mount the image, in place of a mount that has failed."""
+    def revert(self, source: Path) -> None:
+        """Replace the image by a clone of `source`, before the first `tell`."""
+
+        def revert() -> None:
+            if self.mirror.status().epoch:
+                raise Conflict(f"the volume group {self._name} must be closed first")
+            self.images.revert(source)
+            if not self.mirror.status().data_epoch:
+                self.mirror.create(self.images.size(IMAGE))
+
+        self.call(revert)
+
+    def mount(self) -> str:
+        """Mount the image, in place of a mount that has failed. Return its loop device."""
         with self._mounting:
             state = self.call(self._state)
-            if state is VolumeState.MOUNTED:
-                return
+            if state is VolumeState.MOUNTED and self._volume:
+                return self._volume.loop
             if state is VolumeState.LEAVING:
                 raise self._in_use()
             self._cut_off()
             self.call(self._open_file)
             try:
-                self._volume = MountedVolume(self._device, self._folder, self._free_bytes)
+                self._volume = MountedVolume(self._device, self._folder, self._pool.free_bytes)
+                return self._volume.loop
             finally:
                 self.call(self._close_file if self._volume is None else self._publish)
 
@@ -177,10 +189,6 @@ class GroupThread:
 
     def _in_use(self) -> Unavailable:
         return Unavailable(f"a container still uses the volume group {self._name}")
-
-    def _free_bytes(self) -> int:
-        free, most = self._pool.free_bytes(), self.most_free_bytes
-        return free if most is None else min(free, most)
 
     # --- links ------------------------------------------------------------------------------------
 

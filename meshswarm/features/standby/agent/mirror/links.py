@@ -72,6 +72,7 @@ class LinkListener:
         self._slots = threading.Semaphore(HANDSHAKES_MAX)
         with _socket_for(address) as listener:
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            listener.setsockopt(socket.IPPROTO_IP, socket.IP_FREEBIND, 1)  # the overlay may be down
             listener.bind((address, port))
             listener.listen()
             self._socket = listener.dup()

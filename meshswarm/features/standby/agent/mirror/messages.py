@@ -7,6 +7,7 @@ process outlives upgrades, so a change that an older one would misread must rais
 import json
 from collections.abc import Mapping
 from enum import StrEnum
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from meshswarm.features.standby.mirror.interface import (
@@ -19,8 +20,22 @@ from meshswarm.features.standby.mirror.interface import (
 VERSION = 1
 LINE_BYTES_MAX = 4 << 20
 
-DEVICES, VOLUMES = "devices", "volumes"
-"""The folders with each volume group's FUSE file, and with its mount."""
+DEVICES, GROUPS, ASIDES = "devices", "sets", "asides"
+"""The folders with each group's FUSE file, with its mount, and with those of other images."""
+
+
+def live_folder(folder: Path, group: str) -> Path:
+    """Return the place where the primary mounts a volume group's image."""
+    return folder / GROUPS / group / "live"
+
+
+class PoolLimits(NamedTuple):
+    """How much of its host's disk a pool may take."""
+
+    spared_bytes: int
+    """Apps are told that the disk is full while this much is still free."""
+    most_bytes: int = 0
+    """The size beyond which a pool in a file does not grow; 0 for no limit."""
 
 
 class MirrorPeer(NamedTuple):
@@ -65,6 +80,8 @@ class MirrorReport(NamedTuple):
     images: str
     """The folder with a folder of images for each group. The path ends with the process."""
     free_bytes: int
+    is_empty: bool
+    """Whether the pool has no image."""
     pool_fault: str
     refused_guards: tuple[str, ...]
     """The guards against a lack of memory and processor time that the host does not allow."""

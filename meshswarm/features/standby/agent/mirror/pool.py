@@ -24,6 +24,7 @@ from pathlib import Path
 from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.mirror.guards import aligned
 from meshswarm.features.standby.agent.mirror.kernel import BLOCK_BYTES, opened
+from meshswarm.features.standby.agent.mirror.messages import PoolLimits
 from meshswarm.features.standby.mirror.interface import IMAGE, MIB
 from meshswarm.formats.durable_file import replace_file, sync_folder
 
@@ -86,9 +87,10 @@ class PoolFile:
     The mount has no path, so `fstrim` cannot punch holes into the file, and it ends by itself.
     """
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._headroom = min(HEADROOM_BYTES, shutil.disk_usage(path.parent).total // 16)
+    def __init__(self, path: Path, most_bytes: int) -> None:
+        self._path, total = path, shutil.disk_usage(path.parent).total
+        self._most_bytes = min(total, most_bytes or total)
+        self._headroom = min(HEADROOM_BYTES, self._most_bytes // 16)
         if not path.exists():
             self._create()
         self._loop, device = self._attach()
@@ -131,9 +133,18 @@ class PoolFile:
                     return kernel.attach_loop(file)
         raise OSError(errno.EBUSY, f"another program has locked {self._path}")
 
-    def host_bytes(self) -> int:
-        """Return how many bytes the pool can still take from its host."""
-        return max(0, shutil.disk_usage(self._path.parent).free - LEFT_BYTES)
+    def host_bytes(self, spared_bytes: int = 0) -> int:
+        """Return how many bytes the pool can still take, if it spares some of its host's.
+
+        The result is negative by what the pool has taken beyond that.
+        """
+        free = shutil.disk_usage(self._path.parent).free - LEFT_BYTES
+        allowed = self._most_bytes - self._taken_bytes()
+        return min(max(0, free) - spared_bytes, max(0, allowed) - min(spared_bytes, LEFT_BYTES))
+
+    def _taken_bytes(self) -> int:
+        """Return how many bytes the pool has taken from its host."""
+        return 512 * self._path.stat().st_blocks if self._path.exists() else 0
 
     def balance(self) -> None:
         """Bring the pool's free space back to the headroom, if it is far from that."""
@@ -180,9 +191,9 @@ class PoolFile:
 
 
 class ImagePool:
-    """The pool in a folder. Apps are told that it is full while `spared_bytes` are still free."""
+    """The pool in a folder."""
 
-    def __init__(self, folder: Path, spared_bytes: int) -> None:
+    def __init__(self, folder: Path, limits: PoolLimits) -> None:
         folder.mkdir(0o700, parents=True, exist_ok=True)
         try:
             fcntl.flock(os.open(folder, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -190,13 +201,16 @@ class ImagePool:
             raise OSError(errno.EBUSY, f"another mirror process uses {folder}") from error
         file = folder / "images.xfs"
         is_direct = (folder / "groups").exists() or (not file.exists() and _can_clone(folder))
-        self._file = None if is_direct else PoolFile(file)
+        self._file = None if is_direct else PoolFile(file, limits.most_bytes)
         self._root = self._file.root if self._file else folder
         self.groups = self._root / "groups"
         """Has a folder for each volume group."""
-        self.groups.mkdir(exist_ok=True)
+        self.asides = self._root / "retained"
+        """Has the images that no mirror changes: retained data, and clones that are opened."""
+        for part in (self.groups, self.asides):
+            part.mkdir(exist_ok=True)
         sync_folder(self._root)
-        self._spared_bytes, self._reserve = spared_bytes, self._root / "reserve"
+        self._spared_bytes, self._reserve = limits.spared_bytes, self._root / "reserve"
         self._reserving, self._is_wanted = threading.Lock(), threading.Event()
         self.has_reserve = False
         """Whether the reserve is intact. Until it is, no image may take space."""
@@ -206,8 +220,12 @@ class ImagePool:
 
     def free_bytes(self) -> int:
         """Return how many more bytes apps may write."""
-        more = self._file.host_bytes() if self._file else 0
-        return max(0, shutil.disk_usage(self._root).free + more - self._spared_bytes)
+        more = self._file.host_bytes(self._spared_bytes) if self._file else -self._spared_bytes
+        return max(0, shutil.disk_usage(self._root).free + more)
+
+    def is_empty(self) -> bool:
+        """Return whether the pool has neither a volume group nor another image."""
+        return not any(any(part.iterdir()) for part in (self.groups, self.asides))
 
     def delete(self, group: str) -> None:
         """Delete all images of a volume group, if it has any."""
@@ -332,6 +350,11 @@ class ImageFiles:
     def clone(self, source: str, name: str) -> None:
         """Create an image that shares its blocks with `source`."""
         self._publish(name, lambda draft: fcntl.ioctl(draft, fcntl.FICLONE, self._file(source)))
+
+    def revert(self, source: Path) -> None:
+        """Replace `IMAGE` by a clone of this file of the pool."""
+        with opened(source) as original:
+            self._publish(IMAGE, lambda draft: fcntl.ioctl(draft, fcntl.FICLONE, original))
 
     def rename(self, source: str, name: str) -> None:
         """Rename an image, and replace any image that has the new name."""

@@ -15,6 +15,7 @@ import sys
 import threading
 import time
 from concurrent import futures
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from ssl import SSLSocket
@@ -22,15 +23,18 @@ from typing import Any
 
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, Unavailable
 from meshswarm.features.standby.agent.mirror import guards, kernel, messages
+from meshswarm.features.standby.agent.mirror.asides import Asides
 from meshswarm.features.standby.agent.mirror.group import GroupThread
 from meshswarm.features.standby.agent.mirror.guards import HELPERS
 from meshswarm.features.standby.agent.mirror.links import LinkListener
 from meshswarm.features.standby.agent.mirror.messages import (
+    ASIDES,
     DEVICES,
+    GROUPS,
     VERSION,
-    VOLUMES,
     GroupReport,
     MirrorReport,
+    PoolLimits,
 )
 from meshswarm.features.standby.agent.mirror.pool import ImagePool
 from meshswarm.features.standby.agent.mirror.volume import remove_mount
@@ -48,23 +52,25 @@ REQUEST_S = 10.0
 STOP_S = 20.0
 """How long SIGTERM waits for the volumes. One that is not unmounted by then is as after a crash."""
 
-_NAME = re.compile(r"\w[\w.-]{0,99}", re.ASCII)
+_NAME = re.compile(r"\w[\w.-]{0,249}", re.ASCII)
 
 
 class MirrorProcess:
     """The volume groups of one node. Each public method is a request, in a thread of its own."""
 
-    def __init__(self, node_id: str, folder: Path, spared_bytes: int) -> None:
+    def __init__(self, node_id: str, folder: Path, limits: PoolLimits) -> None:
         self._node_id, self._folder = node_id, folder
         self._refused_guards = guards.guard_process()
-        self._pool = ImagePool(folder, spared_bytes)
-        for name in (DEVICES, VOLUMES):
+        self._pool = ImagePool(folder, limits)
+        self._asides = Asides(self._pool, folder / ASIDES)
+        for name in (DEVICES, GROUPS, ASIDES):
             (folder / name).mkdir(exist_ok=True)
         for device in (folder / DEVICES).iterdir():  # left by a process that died
             kernel.unmount(device, kernel.MNT_FORCE | kernel.MNT_DETACH)
             device.unlink()
-        for mount in (folder / VOLUMES).iterdir():
-            remove_mount(mount, kernel.MNT_DETACH)
+        for group in (folder / GROUPS).iterdir():
+            remove_mount(messages.live_folder(folder, group.name), kernel.MNT_DETACH)
+            group.rmdir()
         self._groups: dict[str, GroupThread] = {}
         self._opening, self._listening = threading.Lock(), threading.Lock()
         self._listener: LinkListener | None = None
@@ -83,6 +89,7 @@ class MirrorProcess:
             stalled_s=frozendict({name: max(0.0, now_s - group.awake_s) for name, group in groups}),
             images=str(self._pool.groups),
             free_bytes=self._pool.free_bytes(),
+            is_empty=self._pool.is_empty(),
             pool_fault=self._pool.fault,
             refused_guards=self._refused_guards,
         )
@@ -116,9 +123,21 @@ class MirrorProcess:
                 raise Invalid(f"the node {node_id} needs a numeric address and a port")
         return self._open(group).tell(messages.roles_from(roles), known)
 
-    def mount(self, group: str) -> None:
-        """Mount the primary's image."""
-        self._find(group).mount()
+    def look(self, group: str) -> GroupReport:
+        """Describe a volume group as it is now."""
+        found = self._open(group)
+        found.call(lambda: None)
+        return found.report
+
+    def revert(self, group: str, source: str, is_aside: bool) -> None:
+        """Replace the image by a clone of a snapshot, or of an image that was set aside."""
+        self.close(group, deletes=False)
+        found = self._open(group)
+        found.revert((self._pool.asides if is_aside else found.images.folder) / _checked(source))
+
+    def mount(self, group: str) -> str:
+        """Mount the primary's image, and return its device."""
+        return self._find(group).mount()
 
     def unmount(self, group: str, is_forced: bool) -> None:
         """Unmount the image, if the group is open."""
@@ -129,17 +148,13 @@ class MirrorProcess:
         """Sync the volume."""
         self._find(group).sync()
 
-    def limit(self, group: str, free_bytes: int | None) -> None:
-        """Limit the free space that the volume shows."""
-        self._find(group).most_free_bytes = free_bytes
-
     def snapshot(self, group: str) -> str:
         """Take a snapshot with all that has been written, and return its name."""
         return self._find(group).snapshot()
 
     def snapshots(self, group: str) -> list[str]:
         """Return the names of the snapshots, oldest first."""
-        found = self._find(group)
+        found = self._open(group)
         return found.call(found.mirror.snapshots)
 
     def delete_snapshot(self, group: str, name: str) -> None:
@@ -157,6 +172,25 @@ class MirrorProcess:
         with self._opening:
             if deletes and group not in self._groups:
                 self._pool.delete(group)
+                with suppress(FileNotFoundError):
+                    (self._folder / GROUPS / group).rmdir()
+
+    def set_aside(self, group: str | None, image: str, name: str) -> None:
+        """Clone an image of a volume group, or else one that was set aside."""
+        folder = self._pool.asides if group is None else self._pool.groups / _checked(group)
+        self._asides.add(folder / _checked(image), _checked(name))
+
+    def asides(self) -> list[str]:
+        """Return the names of the images that were set aside."""
+        return self._asides.names()
+
+    def mount_aside(self, name: str) -> str:
+        """Mount an image that was set aside, and return its device."""
+        return self._asides.mount(_checked(name))
+
+    def delete_aside(self, name: str) -> None:
+        """Delete an image that was set aside."""
+        self._asides.delete(_checked(name))
 
     def _open(self, name: str) -> GroupThread:
         if found := self._groups.get(name):
@@ -206,6 +240,8 @@ class MirrorProcess:
         for ended in futures.wait(ends, STOP_S).done:
             if error := ended.exception():
                 log.warning("cannot stop a volume group: %s", error)
+        for name in self._asides.names():
+            self._asides.unmount(name)
 
     def _answer(self, connection: socket.socket) -> None:
         with connection, connection.makefile("rb") as lines:
@@ -238,7 +274,7 @@ class MirrorProcess:
 
 def _checked(name: str) -> str:
     if not _NAME.fullmatch(name):
-        raise Invalid(f"{name[:100]!r} is not a valid name of a volume group")
+        raise Invalid(f"{name[:100]!r} is not a valid name of a volume group or an image")
     return name
 
 
@@ -259,10 +295,10 @@ def _crash(failure: threading.ExceptHookArgs) -> None:
 def main() -> None:
     """Start a mirror process in a session of its own, print its process id, and end.
 
-    The arguments are the node's id, the pool's folder, the bytes that apps must leave free, and the
-    descriptor of the control socket.
+    The arguments are the node's id, the pool's folder, the descriptor of the control socket, and
+    the `PoolLimits`.
     """
-    node_id, folder, spared_bytes, descriptor = sys.argv[1:]
+    node_id, folder, descriptor, *limits = sys.argv[1:]
     guards.choose_allocator()
     if pid := os.fork():
         os.write(1, b"%d\n" % pid)
@@ -278,7 +314,7 @@ def main() -> None:
     control = socket.socket(fileno=int(descriptor))
     control.setblocking(True)
     try:
-        process = MirrorProcess(node_id, Path(folder), int(spared_bytes))
+        process = MirrorProcess(node_id, Path(folder), PoolLimits(*map(int, limits)))
     except OSError as error:
         log.critical("cannot open the pool in %s: %s", folder, error)
         os._exit(1)

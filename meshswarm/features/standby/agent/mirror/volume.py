@@ -195,7 +195,7 @@ class MountedVolume:
         APART.submit(self._keep_synced).add_done_callback(self._note_end)
 
     def _mount(self, file: Path) -> None:
-        self._folder.mkdir(0o700, exist_ok=True)
+        self._folder.mkdir(0o700, parents=True, exist_ok=True)
         with opened(file, os.O_RDWR) as backing:
             os.fstat(backing)  # else Linux 6.1 knows no size, and makes an empty device
             loop, device = kernel.attach_loop(backing)
@@ -207,7 +207,7 @@ class MountedVolume:
             raise
         finally:
             os.close(loop)
-        self._loop, self._settings = device, Path("/sys/fs/ext4", Path(device).name)
+        self.loop, self._settings = device, Path("/sys/fs/ext4", Path(device).name)
         try:
             kernel.size_queue(device, is_short=True)
         except OSError as error:
@@ -225,11 +225,11 @@ class MountedVolume:
         def unmount() -> None:
             with self._using, ExitStack() as stack:
                 with suppress(OSError):  # the device has ended if another program has unmounted it
-                    stack.enter_context(opened(self._loop))
+                    stack.enter_context(opened(self.loop))
                 remove_mount(self._folder, kernel.MNT_DETACH if is_forced else 0)
                 self.is_mounted = False
                 with suppress(OSError):  # `warning` has said that it is not allowed
-                    kernel.size_queue(self._loop, is_short=False)
+                    kernel.size_queue(self.loop, is_short=False)
 
         if self.is_mounted:
             APART.submit(unmount).result()

@@ -1,0 +1,77 @@
+"""Keep clones of images apart from their volume groups, and mount them. Calls block.
+
+No mirror sees their writes, so they lie on plain loop devices, and outlive this process.
+"""
+
+import fcntl
+import os
+import threading
+from pathlib import Path
+
+from meshswarm.features.standby.agent.mirror import kernel
+from meshswarm.features.standby.agent.mirror.kernel import opened
+from meshswarm.features.standby.agent.mirror.pool import ImagePool
+from meshswarm.features.standby.agent.mirror.volume import EXT4_OPTIONS, remove_mount
+from meshswarm.formats.durable_file import sync_folder
+
+_DRAFT = ".new"
+
+
+class Asides:
+    """The images in a pool's `asides`, each with its mount in `folder`."""
+
+    def __init__(self, pool: ImagePool, folder: Path) -> None:
+        self._pool, self._folder, self._changing = pool, folder, threading.Lock()
+        (pool.asides / _DRAFT).unlink(missing_ok=True)
+
+    def names(self) -> list[str]:
+        """Return the names of all images."""
+        return sorted(path.name for path in self._pool.asides.iterdir() if path.name != _DRAFT)
+
+    def add(self, source: Path, name: str) -> None:
+        """Clone an image of the pool, unless a clone of this name exists.
+
+        Linux clones a file between two writes, so the clone is a state that once existed.
+        """
+        image, draft = self._pool.asides / name, self._pool.asides / _DRAFT
+
+        def clone() -> None:
+            with opened(source) as original, opened(draft, os.O_RDWR | os.O_CREAT) as copy:
+                fcntl.ioctl(copy, fcntl.FICLONE, original)
+                os.fsync(copy)
+            draft.rename(image)
+
+        with self._changing:
+            if not image.exists():
+                try:
+                    self._pool.insist(clone)
+                finally:
+                    draft.unlink(missing_ok=True)
+                sync_folder(image.parent)
+
+    def mount(self, name: str) -> str:
+        """Mount an image unless it is mounted, and return its loop device."""
+        image, place = self._pool.asides / name, self._folder / name
+        with self._changing, opened(image, os.O_RDWR) as file:
+            loop, device = kernel.find_loop(image) or kernel.attach_loop(file)
+            try:
+                if not place.is_mount():
+                    place.mkdir(0o700, exist_ok=True)
+                    kernel.mount(device, place, "ext4", kernel.MS_NOATIME, EXT4_OPTIONS)
+            except OSError:
+                place.rmdir()
+                raise
+            finally:
+                os.close(loop)
+        return device
+
+    def unmount(self, name: str) -> None:
+        """Remove the mount of an image. Its file system ends with its last user."""
+        remove_mount(self._folder / name, kernel.MNT_DETACH)
+
+    def delete(self, name: str) -> None:
+        """Unmount and delete an image, if it exists."""
+        with self._changing:
+            self.unmount(name)
+            self._pool.insist(lambda: (self._pool.asides / name).unlink(missing_ok=True))
+            sync_folder(self._pool.asides)

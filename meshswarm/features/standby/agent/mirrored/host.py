@@ -1,0 +1,89 @@
+"""Find out what a host can give a mirror, and put the mirror's mounts into other namespaces."""
+
+import asyncio
+import os
+import re
+import shutil
+from collections.abc import Iterable
+from pathlib import Path
+
+from meshswarm.agent.files.files_dir import file_system_of
+from meshswarm.agent.network.programs import find
+from meshswarm.agent.settings import AgentSettings
+from meshswarm.features.standby.agent.btrfs import system
+from meshswarm.features.standby.agent.mirror.client import Mounted
+from meshswarm.features.standby.agent.mirror.messages import PoolLimits
+
+MIB, GIB, TIB = 1 << 20, 1 << 30, 1 << 40
+
+OLDEST_LINUX = (5, 8)
+
+LEAST_BYTES = 400 * MIB
+"""The free space that a new pool needs."""
+
+PACKAGES = {"mkfs.ext4": "e2fsprogs", "mkfs.xfs": "xfsprogs", "nsenter": "util-linux"}
+
+
+def lack_for_mirrors(settings: AgentSettings, root: Path) -> str:
+    """Return why this host cannot have a pool of images at `root`, and what helps; else ""."""
+    release = os.uname().release
+    if tuple(map(int, re.findall(r"\d+", release)[:2])) < OLDEST_LINUX:
+        return f"its kernel is {release}: install Linux 5.8 or later"
+    for device, module in (("/dev/fuse", "fuse"), ("/dev/loop-control", "loop")):
+        if not Path(device).exists():
+            return f"the kernel has no {device}: run `modprobe {module}`"
+    is_module = Path("/lib/modules", release, "kernel/fs/xfs").exists()
+    if not is_module and "xfs" not in Path("/proc/filesystems").read_text().split():
+        return "the kernel lacks XFS: install a kernel that has it"
+    if missing := sorted(package for program, package in PACKAGES.items() if not find(program)):
+        return f"a program is missing: install {' and '.join(missing)}"
+    return "" if root.exists() else _lack_for_new_pool(settings, root)
+
+
+def _lack_for_new_pool(settings: AgentSettings, root: Path) -> str:
+    where = settings.volume_pool_dir
+    if settings.volume_pool_device:
+        return f"a mirror cannot use volume_pool_device: mount that disk at {where} instead"
+    if file_system_of(root) == "zfs":
+        return f"{where} is on ZFS, which cannot reserve space: mount a zvol with XFS there"
+    if _disk_of(root).free - limits_of(settings, root).spared_bytes < LEAST_BYTES:
+        return f"the disk of {where} has no space for a pool: free some, or set volume_pool_dir"
+    return ""
+
+
+def _disk_of(root: Path) -> shutil._ntuple_diskusage:
+    return shutil.disk_usage(next(folder for folder in (root, *root.parents) if folder.exists()))
+
+
+def limits_of(settings: AgentSettings, root: Path) -> PoolLimits:
+    """Return the limits of the pool. What it spares is for the node, and for rewrites of blocks."""
+    low_bytes = _disk_of(root).total * settings.low_disk_percent // 100
+    spared_bytes = max(64 * MIB, min(GIB, low_bytes, settings.low_disk_bytes))
+    return PoolLimits(spared_bytes, settings.volume_pool_max_bytes)
+
+
+def low_bytes_of(settings: AgentSettings, root: Path) -> int:
+    """Return the free space below which the pool is low."""
+    total = _disk_of(root).total
+    return min(min(total, settings.volume_pool_max_bytes or total) // 10, 2 * GIB)
+
+
+def image_bytes_of(root: Path) -> int:
+    """Return the size of a new image. It never grows, and may move to a larger disk."""
+    return min(16, 1 + 4 * _disk_of(root).total // TIB) * TIB
+
+
+async def expose(mounted: Mounted, pids: Iterable[int]) -> None:
+    """Repeat a mount in the namespace of each process that lacks it, as a private one does.
+
+    The mirror process ends all these mounts when it removes their folder.
+    """
+    for pid in pids:
+        if not await asyncio.to_thread(_sees, pid, mounted.folder):
+            entering = ("--target", pid, "--mount")
+            await system.run("nsenter", *entering, "mount", "-n", "-text4", "-onoatime", *mounted)
+
+
+def _sees(pid: int, folder: Path) -> bool:
+    inner = Path(f"/proc/{pid}/root{folder.resolve()}")
+    return inner.stat().st_dev != inner.parent.stat().st_dev
