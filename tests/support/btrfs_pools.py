@@ -10,7 +10,7 @@ import docker
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.features.standby.agent.mirrored.mirror_pool import MirrorPool
-from meshswarm.mesh.keys import KeyPair
+from meshswarm.mesh.keys import generate
 from meshswarm.model.node import NodeRole
 from tests.support.docker_engine import IMAGE
 
@@ -40,7 +40,7 @@ class Host:
         return made
 
     def mirrors(self, node="a"):
-        settings, keys = AgentSettings(volume_pool_dir=str(self.folder)), KeyPair.generate()
+        settings, keys = AgentSettings(volume_pool_dir=str(self.folder)), generate()
         made = MirrorPool(settings, identity(node), self.folder, keys, labels_of, has_space, ignore)
         self.pools.append(made)
         return made

@@ -16,7 +16,7 @@ from functools import cache, partial
 from pathlib import Path
 from queue import SimpleQueue
 
-from meshswarm.features.standby.agent.mirror.kernel import BLOCK_BYTES, call
+from meshswarm.features.standby.agent.mirror.kernel import BLOCK_BYTES, call, opened
 from meshswarm.features.standby.mirror.interface import MIB
 
 STOCK_BYTES = 48 * MIB
@@ -85,6 +85,16 @@ def guard_process() -> tuple[str, ...]:
     }
     fill_stock()
     return tuple(name for name, is_allowed in guards.items() if not is_allowed)
+
+
+def outlast_connections() -> None:
+    """Keep this process's mount namespace until its FUSE connections have ended.
+
+    The last process of a namespace unmounts the volumes as it dies, and would wait for its own
+    answer. Linux then closes the descriptors from the highest down, so the namespace gets 0.
+    """
+    with opened("/proc/self/ns/mnt") as namespace:
+        os.dup2(namespace, 0)
 
 
 def fill_stock() -> None:

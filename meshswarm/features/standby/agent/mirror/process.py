@@ -305,6 +305,7 @@ def main() -> None:
         os._exit(0)
     os.setsid()
     os.dup2(2, 1)  # the node reads standard output until its end
+    guards.outlast_connections()
     logging.basicConfig(format="%(asctime)s %(message)s")
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # a core file would hold keys and data
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
