@@ -189,7 +189,9 @@ def test_a_task_without_grace_stands_still_before_the_slow_resets(host, tmp_path
     monkeypatch.setattr(watchdog.processes, "reset_connections", reset)
     order = {"until_ms": 0, "lease_ms": 0, "grace_ms": 0, "stop_signal": 0, "can_be_cut": True}
     request = {"tasks": {T1: order | {"container": box.id}}, "released": []}
-    watchdog.Watchdog(tmp_path).answer(request)
+    (dog := watchdog.Watchdog(tmp_path)).answer(request)
+    # An open socket would keep the namespace, whose address the next container gets too.
+    dog.tasks[T1].close()
     assert ["stopped"] == states
     eventually(has_ended(box))
 
