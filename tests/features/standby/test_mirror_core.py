@@ -155,6 +155,21 @@ def test_a_former_primary_fails_its_flushes_and_loses_its_unanswered_tail():
     assert group.settle().images("a") == group.images("b") == {IMAGE: (8 * MIB, {0: page("x")})}
 
 
+def test_a_new_standby_costs_one_read_of_the_data_however_many_snapshots_there_are():
+    group = Group().settle()
+    group.decide(standbys=frozenset(), synchronous=frozenset())
+    for offset in range(0, 8 * MIB, BLOCK):
+        group.primary.write(offset, page("x"))
+    for letter in "abcde":
+        group.primary.snapshot()
+        group.primary.write(3 * MIB, page(letter))
+    group.stores["a"].read_bytes = 0
+    group.decide(standbys=frozenset("b"))
+    assert group.settle().images("a") == group.images("b")
+    compared, sent = (8 + 5) * MIB, 8 * MIB + 5 * BLOCK
+    assert compared + sent == group.stores["a"].read_bytes
+
+
 def test_a_former_primary_gives_up_what_the_new_primary_lacks():
     group = Group().settle()
     group.decide(synchronous=frozenset())

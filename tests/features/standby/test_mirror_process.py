@@ -8,6 +8,7 @@ import sqlite3
 import sys
 import threading
 import zlib
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
@@ -112,6 +113,40 @@ async def test_a_single_node_mounts_again_after_a_kill_while_a_copy_holds_its_po
         await log.tell(a)
         assert orders_in((await a.client.mount(GROUP)).folder) >= confirmed
         assert 1 == len((await sh("losetup", "-j", a.disk / "pool/images.xfs")).splitlines())
+
+
+async def test_a_process_dies_although_it_is_the_last_of_its_mount_namespace(tmp_path):
+    async with mirror_nodes(tmp_path, "a") as (a,):
+        await a.client.stop()
+
+        def start_apart():  # the namespace of a thread ends with it
+            os.unshare(os.CLONE_FS | os.CLONE_NEWNS)
+            asyncio.run(a.start())
+
+        with ThreadPoolExecutor(1) as apart:
+            await asyncio.wrap_future(apart.submit(start_apart))
+        await MirrorLog([a]).begin(256 * MIB)
+        os.kill(pid := a.client.process.pid, signal.SIGKILL)
+        await until(lambda: len(list(Path(f"/proc/{pid}").glob("task/*"))) <= 1)
+
+
+@pytest.mark.parametrize("kind", ["xfs", "btrfs"])
+async def test_clones_differ_exactly_where_one_was_written_or_punched(tmp_path, kind):
+    await sh("truncate", "--size=300M", disk := tmp_path / "disk")
+    await sh(f"mkfs.{kind}", "-q", disk)
+    await sh("mount", "-o", "loop,X-mount.mkdir", disk, folder := tmp_path / "pool")
+    try:
+        (folder / "old").write_bytes(os.urandom(4 * MIB))
+        await sh("cp", "--reflink", folder / "old", folder / "new")
+        with kernel.opened(folder / "old") as old, kernel.opened(folder / "new", os.O_RDWR) as new:
+            assert [] == list(kernel.unshared(old, new))
+            os.pwrite(new, b"x" * 4096, MIB)
+            kernel.punch(new, 2 * MIB, 8192)
+            os.pwrite(new, b"x" * 4096, 5 * MIB)
+            assert {(MIB, 4096), (2 * MIB, 8192), (5 * MIB, 4096)} == {*kernel.unshared(old, new)}
+    finally:
+        await sh("umount", folder)
+        disk.unlink()
 
 
 def relay(near, far, recorded):

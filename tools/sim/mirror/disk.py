@@ -120,6 +120,11 @@ class SimStore:
         """Return the offset of the next allocated sector."""
         return min((at for at in self.images[name].sectors if at >= offset), default=None)
 
+    def differences(self, name: str, other: str) -> Collection[tuple[int, int]]:
+        """Return the sectors in which two images differ."""
+        unlike = self.images[name].sectors.items() ^ self.images[other].sectors.items()
+        return [(offset, self._sector_bytes) for offset, _ in unlike]
+
     def read(self, name: str, offset: int, length: int) -> Buffer:
         """Return the bytes of a range."""
         image, zeros = self.images[name], bytes(self._sector_bytes)

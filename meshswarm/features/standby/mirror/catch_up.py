@@ -114,6 +114,7 @@ class CatchUp:
             self._link.send(header(frames.SNAPSHOT, snapshot))
             self._passes.popleft()
             self._passes_done += 1
+            self._narrow(snapshot)
             self._begin_pass()
 
     def send_wanted(self, region: int, flags: memoryview) -> None:
@@ -149,6 +150,13 @@ class CatchUp:
                 if index == 0:
                     self._begin_pass()
                 return
+
+    def _narrow(self, snapshot: int) -> None:
+        """Limit the next pass to its differences from the snapshot that the clone now equals."""
+        target, regions = self._passes[0]
+        regions.edges.clear()
+        for offset, length in sorted(self._store.differences(*map(image_name, (snapshot, target)))):
+            regions.add(offset, length)
 
     def _begin_pass(self) -> None:
         self._link.send(header(frames.RESIZE, self._store.size(image_name(self._passes[0][0]))))

@@ -146,6 +146,9 @@ class ImageStore(Protocol):
     def next_data(self, name: str, offset: int) -> int | None:
         """Return the first offset from `offset` on that is not in a hole, as SEEK_DATA does."""
 
+    def differences(self, name: str, other: str) -> Collection[tuple[int, int]]:
+        """Return offsets and lengths outside of which two images are equal. This reads no data."""
+
     def read(self, name: str, offset: int, length: int) -> Buffer:
         """Return at most 1 MiB. The buffer need only stay valid until the next `read`."""
 

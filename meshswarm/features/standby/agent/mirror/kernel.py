@@ -9,9 +9,12 @@ import errno
 import fcntl
 import os
 import struct
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import batched
 from pathlib import Path
+from typing import NamedTuple
 
 BLOCK_BYTES = 4096
 """The block size of all devices and file systems, and the alignment of direct I/O."""
@@ -22,7 +25,11 @@ MS_NOSUID, MS_NODEV, MS_NOATIME = 2, 4, 1024
 _LOOP_CONFIGURE, _LOOP_CTL_GET_FREE, _LOOP_GET_STATUS64 = 0x4C0A, 0x4C82, 0x4C05
 _LOOP_CONFIG, _LOOP_INFO = struct.Struct("=II52xI240x"), struct.Struct("=QQ216x")
 _AUTOCLEAR_AND_DIRECT_IO = 4 | 16
-_FIEMAP, _FIEMAP_HEAD, _EXTENT = 0xC020660B, struct.Struct("=QQ4xII4x"), struct.Struct("=QQQ32x")
+_FIEMAP = 0xC020660B
+_FIEMAP_HEAD, _EXTENT = struct.Struct("=QQIII4x"), struct.Struct("=QQQ16xI12x")
+_FIEMAP_FLAG_SYNC = 1
+_PLAIN_FLAGS = 0x1 | 0x1000 | 0x2000
+"""FIEMAP_EXTENT_LAST, FIEMAP_EXTENT_MERGED and FIEMAP_EXTENT_SHARED."""
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -126,19 +133,42 @@ def punch(file: int, offset: int, length: int) -> None:
     call("fallocate", file, 1 | 2, offset, length)  # FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE
 
 
-def extents(file: int, start: int, end: int) -> Iterator[tuple[int, int]]:
-    """Yield the places on the device that hold a range of the file, each with its length."""
-    most = 16
+class Extent(NamedTuple):
+    """A range of a file, and its place on the device."""
+
+    start: int
+    end: int
+    place: int
+    is_plain: bool
+    """Whether the bytes at that place are those of the file, such as without compression."""
+
+
+def extents(file: int, start: int, end: int) -> Iterator[Extent]:
+    """Yield the extents that hold a range of the file, cut to that range."""
+    most = 256
     while start < end:
-        answer = bytearray(_FIEMAP_HEAD.pack(start, end - start, 0, most))
+        answer = bytearray(_FIEMAP_HEAD.pack(start, end - start, _FIEMAP_FLAG_SYNC, 0, most))
         answer += bytes(most * _EXTENT.size)
         fcntl.ioctl(file, _FIEMAP, answer)
-        if not (count := _FIEMAP_HEAD.unpack_from(answer)[2]):
+        if not (count := _FIEMAP_HEAD.unpack_from(answer)[3]):
             return
         found = answer[_FIEMAP_HEAD.size :][: count * _EXTENT.size]
-        for logical, physical, length in _EXTENT.iter_unpack(found):
+        for logical, physical, length, flags in _EXTENT.iter_unpack(found):
             first, start = max(start, logical), min(end, logical + length)
-            yield physical + first - logical, start - first
+            yield Extent(first, start, physical + first - logical, not flags & ~_PLAIN_FLAGS)
+
+
+def unshared(*files: int) -> Iterator[tuple[int, int]]:
+    """Yield the offset and length of each range in which two files do not share their blocks."""
+    edges = defaultdict[int, set[int]](set)  # by the distance between offset and place
+    for file in files:
+        for extent in extents(file, 0, os.fstat(file).st_size):
+            if extent.is_plain:  # the edges of a shared range occur twice, and cancel each other
+                edges[extent.place - extent.start] ^= {extent.start, extent.end}
+            else:
+                yield extent.start, extent.end - extent.start
+    for some in edges.values():
+        yield from ((start, end - start) for start, end in batched(sorted(some), 2, strict=True))
 
 
 def watch_closes(folder: Path) -> int:

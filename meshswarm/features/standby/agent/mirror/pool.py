@@ -165,8 +165,8 @@ class PoolFile:
 
     def _punch(self, start: int) -> None:
         os.fsync(self._balloon)
-        for place, length in kernel.extents(self._balloon, start, os.fstat(self._balloon).st_size):
-            kernel.punch(self._file, place, length)
+        for extent in kernel.extents(self._balloon, start, os.fstat(self._balloon).st_size):
+            kernel.punch(self._file, extent.place, extent.end - extent.start)
 
     def _take(self, amount: int) -> None:
         if not amount:
@@ -175,8 +175,8 @@ class PoolFile:
             self._grow(amount)
             return
         start = max(0, end - amount)
-        for place, length in kernel.extents(self._balloon, start, end):
-            os.posix_fallocate(self._file, place, length)
+        for extent in kernel.extents(self._balloon, start, end):
+            os.posix_fallocate(self._file, extent.place, extent.end - extent.start)
         os.fsync(self._file)
         os.ftruncate(self._balloon, start)
 
@@ -384,6 +384,11 @@ class ImageFiles:
             if error.errno != errno.ENXIO:
                 raise
             return None
+
+    def differences(self, name: str, other: str) -> list[tuple[int, int]]:
+        """Return the ranges in which two images do not share their blocks."""
+        with opened(self.folder / name) as first, opened(self.folder / other) as second:
+            return list(kernel.unshared(first, second))
 
     def read(self, name: str, offset: int, length: int) -> memoryview:
         """Return a view that is valid until the next `read`."""
