@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 
-from meshswarm.control.standby.takeovers import PAUSE_MS
+from meshswarm.control.standby.planned_moves import PAUSE_MS
 from meshswarm.control.volumes.transfers import STALL_MS
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.resources import Resources

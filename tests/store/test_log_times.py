@@ -32,7 +32,8 @@ ATTRIBUTES = {
         DockerSwarm.created_at DockerSwarm.updated_at Drift.at
         GitEvent.at GitSource.trouble_since GitStack.since HeldVolumes.since Image.pushed_at
         Job.created_at Job.updated_at JoinToken.since KeptSnapshot.at LastWords.kept_at
-        Member.removed_at Member.since Node.downs Node.held_since Node.since NodeEvent.at
+        Member.removed_at Member.since Mirroring.alone Mirroring.withdrawn
+        Node.downs Node.held_since Node.since NodeEvent.at
         NodePool.updated_at Notification.created_at PoolEvent.at PoolNode.idle_since PoolNode.since
         Receiver.delivered_at Receiver.updated_at RegistryLogin.updated_at Restore.ended_at
         Restore.started_at Revision.created_at Rollout.progressed_at Rollout.since

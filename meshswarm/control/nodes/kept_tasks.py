@@ -4,8 +4,8 @@ from meshswarm.control.nodes.drain import goes_by_ms, is_evacuated
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.nowhere import why_nowhere
 from meshswarm.control.scheduling.schedule import home_of_task
+from meshswarm.control.standby.planned_moves import target_of
 from meshswarm.control.standby.prospects import prospect_of
-from meshswarm.control.standby.takeovers import target_of
 from meshswarm.control.volumes.homes import forget_command, move_advice
 from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId

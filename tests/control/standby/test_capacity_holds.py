@@ -7,7 +7,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.stacks.rollback import lack_for_stack
-from meshswarm.control.standby.takeovers import PAUSE_MS, STALL_MS
+from meshswarm.control.standby.planned_moves import PAUSE_MS, STALL_MS
 from meshswarm.model.node import Availability
 from meshswarm.model.service import (
     Comparison,

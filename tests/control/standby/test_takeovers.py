@@ -4,8 +4,9 @@ import pytest
 
 from meshswarm.cluster.members.recovery import leaving_out
 from meshswarm.control.nodes.kept_tasks import awaited_tasks
+from meshswarm.control.standby.planned_moves import PAUSE_MS
 from meshswarm.control.standby.prospects import prospect_of
-from meshswarm.control.standby.takeovers import OFFERS_MS, PAUSE_MS, STALL_MS, patience_ms
+from meshswarm.control.standby.takeovers import OFFERS_MS, STALL_MS, patience_ms
 from meshswarm.model.node import Availability
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.standby import LEASE_S, TakeoverKind

@@ -14,7 +14,7 @@ from meshswarm.features.standby.agent.keeper import GroupKeeper
 from meshswarm.features.standby.agent.primaries import Primaries
 from meshswarm.features.standby.agent.promises import Promises, Question
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.standby import Offer, VolumeGroup, order_of
+from meshswarm.model.standby import Copying, Offer, VolumeGroup, order_of
 from meshswarm.reports.problems import listing, services
 from meshswarm.store.handlers.standby import takeovers as handlers
 from meshswarm.store.topics.standby import ReportLastWrite
@@ -100,7 +100,10 @@ def believes_the_disk(patch: pytest.MonkeyPatch) -> None:
     async def last_write(keeper: GroupKeeper, row: VolumeGroup) -> ReportLastWrite | None:
         if (report := await right_report(keeper, row)) is None:
             return None
-        retained_data, host = keeper._parts[False].pool._storage.retained_data, keeper._agent.host
+        retained_data, host = (
+            keeper._parts[Copying.SNAPSHOTS].pool._storage.retained_data,
+            keeper._agent.host,
+        )
         (live,) = (
             retained
             for retained in retained_data
