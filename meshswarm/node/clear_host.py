@@ -4,9 +4,10 @@ import sys
 from pathlib import Path
 
 from meshswarm.agent.leftovers import leave_overlay, remove_containers
-from meshswarm.errors import MeshswarmError
+from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.features.entry.agent.keepalived import Keepalived
 from meshswarm.features.standby.agent import deputy
+from meshswarm.features.standby.agent.mirrored.leftovers import end_mirror, other_users
 from meshswarm.model.service import RuntimeKind
 from meshswarm.node.datadir import DataDir
 from meshswarm.settings import Settings, load_settings
@@ -15,7 +16,7 @@ _USUAL_SOCKET = Path("/run/docker.sock")
 
 
 def clear_host(settings: Settings) -> None:
-    """Remove the node's floating address, containers, networks, devices and rules.
+    """Remove the node's floating address, containers, mounts, networks, devices and rules.
 
     :raises MeshswarmError: if the node still runs, or if something cannot be removed.
     """
@@ -27,7 +28,10 @@ def clear_host(settings: Settings) -> None:
         except OSError as error:
             raise MeshswarmError(f"cannot give the floating address up: {error}") from error
         if RuntimeKind.DOCKER in settings.agent.runtimes and (engine or _USUAL_SOCKET.exists()):
+            if reasons := other_users(settings):
+                raise Conflict("; ".join(reasons))
             remove_containers(engine, cluster_id, node_id)
+        end_mirror(settings, data_dir.path / "agent")  # its last writes need the overlay
         leave_overlay(node_id, data_dir.path / "agent")
 
 

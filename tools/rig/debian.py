@@ -39,6 +39,8 @@ MANUAL = (
     "iproute2",
     "conntrack",
     "wireguard-tools",
+    "xfsprogs",
+    "e2fsprogs",
     "keepalived",
     "git",
     "openssh-client",

@@ -44,6 +44,8 @@ class HostCode(Enum):
     """The container engine is missing, silent, too old, a snap, or open to the network."""
     CGROUPS = "cgroups_lacking"
     """The kernel cannot limit tasks, or the node may not ask it to."""
+    MIRROR = "mirror_unfit"
+    """The host lacks a program, a part of the kernel, or the disk space to mirror volumes."""
     VERSIONS = "client_release_differs"
     """This machine has another release than the nodes."""
 

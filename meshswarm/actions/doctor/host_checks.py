@@ -76,6 +76,7 @@ def check_host(facts: HostFacts) -> Iterator[Finding]:
     yield from check_peers(facts)
     yield from check_engine(facts)
     yield from check_cgroups(facts)
+    yield from check_mirror(facts)
     yield from check_clock(facts)
 
 
@@ -170,6 +171,19 @@ def _check_disk_space(disk: DiskFacts, where: str, node: NodeFacts | None) -> Fi
 def _check_latency(sync_ms: float, node: NodeFacts, where: str) -> Finding:
     slow = next(findings_of(of_sync(node.name, sync_ms, node.election_timeout_ms)), None)
     return slow or ok("latency", f"a small synced write takes {sync_ms:.3g} ms", where)
+
+
+def check_mirror(facts: HostFacts) -> Iterator[Finding]:
+    """Judge whether the host has what mirrored volumes need."""
+    obstacle = facts.mirror_obstacle
+    if isinstance(obstacle, NoAnswer):
+        what = f"the disk of the volume pool did not answer within {obstacle.after_s:g} s"
+        yield error("mirror", what, hint="`dmesg | tail` shows errors of disks")
+    elif obstacle:
+        reason, _, hint = obstacle.partition(": ")
+        yield warning("mirror", f"this host cannot mirror volumes, because {reason}", hint=hint)
+    elif obstacle is not None:
+        yield ok("mirror", "this host can mirror volumes")
 
 
 def check_clock(facts: HostFacts) -> Iterator[Finding]:

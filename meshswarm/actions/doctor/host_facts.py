@@ -168,6 +168,8 @@ class HostFacts:
     """The address from which this host reaches others."""
     engine: EngineFacts | NoAnswer | None = None
     cgroups: CgroupFacts | None = None
+    mirror_obstacle: str | NoAnswer | None = None
+    """Why the node cannot mirror volumes, and what helps; empty if it can."""
     is_clock_kept: bool | None = None
     """Whether something keeps the clock in step. None if the kernel does not say."""
 

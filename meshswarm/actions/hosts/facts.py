@@ -43,6 +43,8 @@ PROGRAMS = (
     Program("ip", apt="iproute2", dnf="iproute"),
     Program("conntrack", apt="conntrack", dnf="conntrack-tools"),
     Program("wg", apt="wireguard-tools", dnf="wireguard-tools"),
+    Program("mkfs.xfs", apt="xfsprogs", dnf="xfsprogs"),
+    Program("mkfs.ext4", apt="e2fsprogs", dnf="e2fsprogs"),
     Program("btrfs", apt="btrfs-progs", dnf="btrfs-progs", is_optional=True),
     Program("keepalived", apt="keepalived", dnf="keepalived"),
     Program("restic", apt="restic", dnf="restic", is_optional=True),
@@ -50,6 +52,13 @@ PROGRAMS = (
     Program("ssh", apt="openssh-client", dnf="openssh-clients"),
     Program("tar", apt="tar", dnf="tar"),
 )
+
+OF_MIRROR = ("mkfs.xfs", "mkfs.ext4")
+"""The programs that a host needs to mirror volumes."""
+
+MIRROR_MODULES = ("fuse", "loop", "xfs")
+OLDEST_LINUX = (5, 8)
+"""The mirror needs a kernel of this version, with those modules."""
 
 OF_WITNESS = ("ip", "ssh", "tar")
 """The programs that a witness needs. Any manager may be asked for the keys of a git server."""
@@ -73,7 +82,7 @@ def docker_package(installer: str, system: str) -> str | None:
 SCRIPT = rf"""set +e
 has() {{ command -v "$1" >/dev/null; }}
 echo "hostname=$(uname -n)"; echo "kernel=$(uname -s)"; echo "machine=$(uname -m)"
-echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
+echo "linux=$(uname -r)"; echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
 echo "bits=$(getconf LONG_BIT)"; echo "libc=$(getconf GNU_LIBC_VERSION)"
 (. /etc/os-release; echo "system=${{ID:-}} ${{VERSION_ID:-}}")
 has apt-get && has dpkg && echo installer=apt
@@ -83,6 +92,10 @@ for one in {" ".join(program.name for program in PROGRAMS)}; do has $one && echo
 has restic && echo "restic=$(restic version)"
 has nft && echo "nft=$(nft --version)"
 {{ [ -d /sys/module/wireguard ] || modprobe --dry-run wireguard; }} && echo wireguard=yes
+for one in {" ".join(MIRROR_MODULES)}; do
+    [ -d /sys/module/$one ] || [ -e /dev/$one ] || [ -e /dev/$one-control ] ||
+        grep -qw $one /proc/filesystems || modprobe --dry-run $one || echo lacks_module=$one
+done
 {{ has dockerd || [ -S /run/docker.sock ]; }} && echo docker=yes
 [ -S /run/docker.sock ] && echo docker_runs=yes
 (PATH=$PATH:/snap/bin; has docker &&
@@ -151,6 +164,9 @@ class Facts:
     hostname: str = ""
     boot_id: str = ""
     kernel: str = "Linux"
+    linux_version: tuple[int, ...] = ()
+    lacking_modules: tuple[str, ...] = ()
+    """Those of `MIRROR_MODULES` that the kernel neither has nor can load."""
     machine: str = "x86_64"
     is_64_bit: bool = True
     glibc: str = ""
@@ -220,6 +236,8 @@ def facts_in(output: str, ssh_address: str = "") -> Facts:
         hostname=one["hostname"],
         boot_id=one["boot"],
         kernel=one["kernel"],
+        linux_version=_version_in(one["linux"]),
+        lacking_modules=tuple(every["lacks_module"]),
         machine=one["machine"],
         is_64_bit=one["bits"] == "64",
         glibc=one["libc"].removeprefix("glibc "),

@@ -8,9 +8,23 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from attrs import frozen
 from packaging.version import InvalidVersion, Version
 
-from meshswarm.actions.hosts.facts import AFTER_SNAP, SNAP, Facts, HostNode, docker_package
+from meshswarm.actions.hosts.facts import (
+    AFTER_SNAP,
+    OLDEST_LINUX,
+    SNAP,
+    Facts,
+    HostNode,
+    docker_package,
+)
 from meshswarm.actions.hosts.layout import DATA, PORT, RELEASES, UNIT
-from meshswarm.actions.hosts.steps import SoftwareGoal, missing_packages, restic_for, uses_docker
+from meshswarm.actions.hosts.steps import (
+    NO_MIRROR,
+    SoftwareGoal,
+    mirror_packages,
+    missing_packages,
+    restic_for,
+    uses_docker,
+)
 from meshswarm.answers import LOCKED, Answer, ManagerStatus, leader_of
 from meshswarm.client import Client
 from meshswarm.errors import Unavailable, WaitTimedOut
@@ -240,14 +254,19 @@ def cautions(facts: Facts) -> Iterator[str]:
         return
     if trouble := restic_trouble(facts):
         yield trouble
-    if "btrfs" not in facts.programs and "btrfs-progs" not in missing_packages(facts):
-        yield (
-            "it cannot keep volumes with `standby: true`, which need btrfs-progs and btrfs in the "
-            "kernel. RHEL and its rebuilds have neither: use Debian or Ubuntu for these volumes. "
-            "`standby: postgres` works without btrfs"
-        )
+    if lacks := list(_against_mirror(facts)):
+        yield f"{NO_MIRROR}: {'; '.join(lacks)}"
     if facts.nft_version and facts.nft_version < _OLDEST_NFT:
         yield "its nftables is older than 1.0, so published ports can fail: upgrade the system"
+
+
+def _against_mirror(facts: Facts) -> Iterator[str]:
+    if facts.linux_version and facts.linux_version < OLDEST_LINUX:
+        yield f"install Linux {'.'.join(map(str, OLDEST_LINUX))} or later"
+    if facts.lacking_modules:
+        yield f"install a kernel that has {' and '.join(facts.lacking_modules)}"
+    if not facts.installer and (names := mirror_packages(facts)):
+        yield f"install {' and '.join(names)}"
 
 
 def docker_cautions(facts: Facts, goal: SoftwareGoal) -> Iterator[str]:

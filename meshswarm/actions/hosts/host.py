@@ -8,7 +8,7 @@ from typing import Protocol
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.events import Tell, info
+from meshswarm.actions.events import Tell, info, warning
 from meshswarm.actions.hosts import facts as looking
 from meshswarm.actions.hosts.build import Archives
 from meshswarm.actions.hosts.bundles import Bundle
@@ -100,7 +100,7 @@ class Host:
     def carry_out(self, planner: Planner, job: HostsJob, token: Callable[[], str] = str) -> None:
         """Run the steps that the planner finds in the facts, and look at the host again.
 
-        :raises MeshswarmError: at the first step that fails.
+        :raises MeshswarmError: at the first step that fails, unless the host can do without it.
         """
         steps = list(planner(self.facts))
         while steps:
@@ -109,8 +109,11 @@ class Host:
             try:
                 self.shell.run(step.script, step.words, self._input(step, job, token))
             except MeshswarmError as error:
-                error.hint = error.hint or AGAIN
-                raise
+                if not step.if_failed:
+                    error.hint = error.hint or AGAIN
+                    raise
+                said = "; ".join([error.message, *error.details, step.if_failed])
+                job.tell(warning(f"{self.name}: {said}"))
             if step.changes_facts or not steps:
                 self.facts = evolve(self._look(), becomes_witness=self.facts.becomes_witness)
             if step.changes_facts:

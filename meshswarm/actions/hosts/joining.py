@@ -43,10 +43,10 @@ TOKEN_S = 900.0
 """How long the token for one host is valid."""
 
 STANDBY_STEP = """protect the data of each new stack with a standby (`--no-standby` omits
-    this). It costs disk space on a second server, and databases commit about
-    half as fast on btrfs. A protected task stops if its server reaches
-    neither its standby nor a majority of the managers, as when two of three
-    servers are lost."""
+    this). It costs disk space on a second server, and each commit of a
+    database waits for both disks. A protected task stops if its server
+    reaches neither its standby nor a majority of the managers, as when two
+    of three servers are lost."""
 
 TWO_HOSTS = """two hosts do not survive the loss of {managers}: the other one is no majority.
       Nothing takes over then, and a protected database stays down until the lost host is back.

@@ -8,6 +8,7 @@ from attrs import field, frozen
 
 from meshswarm.actions.hosts.bundles import Bundle, pinned
 from meshswarm.actions.hosts.facts import (
+    OF_MIRROR,
     OF_WITNESS,
     PROGRAMS,
     WITH_OLD_RESTIC,
@@ -51,6 +52,8 @@ class ScriptStep:
     """Whether the following steps must be planned again after this one."""
     given: bytes = field(default=b"", repr=False)
     """The input of a step without a feed."""
+    if_failed: str = ""
+    """For a step whose failure is only a warning: what the host then cannot do."""
 
 
 @frozen(kw_only=True)
@@ -154,9 +157,23 @@ $nrconf{override_rc}{qr(^meshswarm\.service$)} = 0;
 _ENABLE_DOCKER = ScriptStep("let Docker start at each boot", "systemctl enable docker")
 
 
+NO_MIRROR = "it cannot mirror volumes, so their standbys can lose the last writes or be missing"
+
+
+def mirror_packages(facts: Facts) -> list[str]:
+    """Return the packages that the host lacks to mirror volumes. All systems name them alike."""
+    wanted = (program for program in PROGRAMS if program.name in OF_MIRROR and not facts.is_witness)
+    return [program.apt for program in wanted if program.name not in facts.programs]
+
+
 def missing_packages(facts: Facts) -> list[str]:
-    """Return the packages that the host lacks, by Debian's names on systems that we do not know."""
+    """Return the packages that the host must get, by Debian's names on unknown systems.
+
+    Those of the mirror count only for a new host that can install them, so they stop no upgrade.
+    """
     lacking = [program for program in PROGRAMS if program.name not in facts.programs]
+    if facts.node is not None or not facts.installer:
+        lacking = [program for program in lacking if program.name not in OF_MIRROR]
     if facts.is_witness:
         lacking = [program for program in lacking if program.name in OF_WITNESS]
     if facts.installer != "apt" and not facts.system.startswith("fedora"):
@@ -186,6 +203,10 @@ def prepare(facts: Facts, goal: SoftwareGoal) -> list[ScriptStep]:
         script = _install(facts, names, "--no-install-recommends")
         words = f"install the packages {', '.join(names)}{also}"
         steps.append(ScriptStep(words, script, changes_facts=True))
+    if facts.installer and facts.node is not None and (names := mirror_packages(facts)):
+        script = _install(facts, names, "--no-install-recommends")
+        words = f"install the packages {', '.join(names)}{also}"
+        steps.append(ScriptStep(words, script, if_failed=f"until it has them, {NO_MIRROR}"))
     docker = docker_package(facts.installer, facts.system)
     if goal.docker_on(facts) and docker and not facts.has_docker:
         steps.append(ScriptStep(f"install the package {docker}{also}", _install(facts, [docker])))

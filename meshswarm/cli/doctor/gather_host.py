@@ -41,6 +41,7 @@ from meshswarm.model.service import RuntimeKind
 from meshswarm.node.start import RosterFile, StoredRoster, start_of
 from meshswarm.pacing.wall_clock import is_clock_kept
 from meshswarm.settings import Settings, load_settings
+lazy from meshswarm.features.standby.agent.mirrored.host import lack_for_mirrors, root_of
 
 ANSWER_S = 4.0
 """The time for each question, such as the version of the engine."""
@@ -84,6 +85,7 @@ def gather_host(
     writes = SYNCED_WRITES if node.is_manager else 0
     disk = Question(lambda: disk_facts(data_dir, writes), limit_s)
     engine = Question(lambda: engine_facts(settings.agent.docker_host, environment), limit_s)
+    mirror = Question(partial(_mirror_obstacle, settings, node), limit_s)
     asked = {
         f"{peer.name} ({peer.address})": Question(partial(peer_facts, peer, node, look_up), limit_s)
         for peer in start.managers
@@ -101,9 +103,17 @@ def gather_host(
         peers=peers,
         own_address=own_address(peers.values()),
         engine=engine.answer() if node.uses_docker else None,
+        mirror_obstacle=mirror.answer(),
         cgroups=cgroup_facts(),
         is_clock_kept=is_clock_kept(),
     )
+
+
+def _mirror_obstacle(settings: Settings, node: NodeFacts) -> str | None:
+    if not node.uses_docker or os.geteuid() != 0:  # only root has mirrors
+        return None
+    root = root_of(settings.agent, settings.cluster.id, settings.me.id)
+    return lack_for_mirrors(settings.agent, root)
 
 
 def _bare_host(tools: HostTools, environment: Mapping[str, str], limit_s: float) -> HostFacts:

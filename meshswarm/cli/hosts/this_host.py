@@ -3,6 +3,7 @@
 import os
 import shlex
 import sys
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -39,6 +40,7 @@ from meshswarm.errors import Denied, Unavailable
 from meshswarm.node.start import RosterFile
 from meshswarm.settings import AgentSection, Settings, load_settings
 from meshswarm.store.view import Table, View
+lazy from meshswarm.features.standby.agent.mirrored.leftovers import other_users
 
 
 def install(
@@ -94,6 +96,8 @@ def uninstall(
         settings = load_settings(Path(host.facts.config), {})
         data_dir = str(settings.node.data_dir)
         pools = settings.agent.volume_pool_dir
+        with suppress(Unavailable):  # the removal asks again
+            refuse((host, reason) for reason in other_users(settings))
         stored = RosterFile(settings.node.data_dir).load()
         if stored is None or not stored.roster.is_removed:
             view = None if force else _view(options_of(ctx, None), settings)

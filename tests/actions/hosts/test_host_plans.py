@@ -4,6 +4,7 @@ import base64
 import shutil
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
@@ -11,7 +12,7 @@ from attrs import evolve
 from meshswarm.actions.hosts import health, steps
 from meshswarm.actions.hosts.bundles import pinned
 from meshswarm.actions.hosts.facts import HostNode, facts_in
-from meshswarm.actions.hosts.host import words_of
+from meshswarm.actions.hosts.host import Host, HostsJob, words_of
 from meshswarm.actions.hosts.layout import BUNDLES, DATA, HOME, LINK, RELEASES
 from meshswarm.actions.hosts.uninstall import (
     against_uninstall,
@@ -21,7 +22,7 @@ from meshswarm.actions.hosts.uninstall import (
 )
 from meshswarm.cli.backup.cluster_backup import ORIGIN
 from meshswarm.cluster.members.joining import FILE
-from meshswarm.errors import Invalid
+from meshswarm.errors import Invalid, MeshswarmError
 from meshswarm.node import leave_request, start
 from meshswarm.node.root_key import NUMBER_FILE
 from tests.support.builders import node, service, view
@@ -82,6 +83,44 @@ def test_a_server_gets_our_restic_unless_its_own_will_do(facts, is_sent):
     feeds = [step.feed for step in steps.prepare(facts, GOAL)]
     assert [pinned()["restic", "x86_64"]] * is_sent + [steps.Feed.WHEELS] == feeds
     assert "" == health.restic_trouble(facts) or facts.is_witness
+
+
+class BrokenApt:
+    """A shell on a host without xfsprogs, whose mirror of packages is down."""
+
+    name = "root@a"
+
+    def __init__(self):
+        self.done = []
+
+    def become_root(self, passwords):
+        pass
+
+    def run(self, script, words, given=b""):
+        if "apt_get install" in script:
+            raise MeshswarmError(f"cannot {words}", details=["E: Failed to fetch"])
+        self.done.append(words)
+        return "- - - -"
+
+
+def prepare_without_xfsprogs(facts, told):
+    host = Host(BrokenApt(), None)
+    host.facts = evolve(facts, programs=facts.programs - {"mkfs.xfs"})
+    job = HostsJob(goal=GOAL, archives=SimpleNamespace(of_wheels=lambda _: b""), tell=told.append)
+    host.carry_out(lambda facts: steps.prepare(facts, GOAL), job)
+    return host.shell.done
+
+
+def test_an_upgrade_goes_on_without_the_packages_of_the_mirror():
+    told = []
+    done = prepare_without_xfsprogs(member_facts("a"), told)
+    assert any(words.startswith("install meshswarm") for words in done)
+    assert "install the packages xfsprogs; E: Failed to fetch; until it has" in str(told)
+
+
+def test_a_new_host_must_get_the_packages_of_the_mirror():
+    with pytest.raises(MeshswarmError, match="install the packages xfsprogs"):
+        prepare_without_xfsprogs(EMPTY, [])
 
 
 def test_a_machine_without_a_pinned_restic_gets_that_of_its_system():

@@ -427,7 +427,10 @@ ROCKY = {**ARM, "installer": "dnf", "system": "rocky 9.7", "programs": without("
             {**ARM, "system": "ubuntu 22.04", "programs": without("restic")},
             ["/usr/local/bin/restic"],
         ),
-        (ROCKY, ["enable EPEL", "Ubuntu for these volumes. `standby: postgres` works"]),
+        (ROCKY, ["enable EPEL"]),
+        ({"linux_version": (5, 4)}, ["install Linux 5.8"]),
+        ({"linux_version": (5, 10), "lacking_modules": ("xfs",)}, ["a kernel that has xfs"]),
+        ({"installer": "", "programs": without("mkfs.xfs")}, ["missing: install xfsprogs"]),
         ({"nft_version": (0, 9)}, ["nftables is older than 1.0"]),
     ],
 )

@@ -62,15 +62,19 @@ if [ ! -e /sys/fs/cgroup/cgroup.controllers ]; then
         mount -t cgroup -o $kind cgroup /sys/fs/cgroup/$kind
     done
 fi
-mount -o remount,rw /sys; mkdir /sys/fs/btrfs
-mount -t sysfs -o ro sysfs /mnt; mount --bind /mnt/fs/btrfs /sys/fs/btrfs; umount /mnt
+mount -o remount,rw /sys; mkdir /sys/fs/btrfs /sys/fs/ext4
+mount -t sysfs -o ro sysfs /mnt; mount --bind /mnt/fs/btrfs /sys/fs/btrfs
+mount -o remount,rw /mnt
+for part in fs/ext4 devices/virtual/block; do mount --bind /mnt/$part /sys/$part; done
+umount /mnt
 mount -o remount,ro /sys
 mknod /dev/loop-control c 10 237; mknod /dev/btrfs-control c 10 234
 [ -e /dev/fuse ] || mknod /dev/fuse c 10 229
 for number in $(seq 0 63); do mknod /dev/loop$number b 7 $number; done
 exec /lib/systemd/systemd
 """
-"""Adds what systemd-nspawn leaves out: controllers for Docker, and devices for the volume pool."""
+"""Adds what systemd-nspawn leaves out: controllers for Docker, devices for the volume pool, and the
+settings of loop devices and ext4, which the mirror writes for its own devices."""
 
 
 class Server:

@@ -11,6 +11,7 @@ from meshswarm.agent.files.files_dir import file_system_of
 from meshswarm.agent.network.programs import find
 from meshswarm.agent.settings import AgentSettings
 from meshswarm.features.standby.agent.btrfs import system
+from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.mirror.client import Mounted
 from meshswarm.features.standby.agent.mirror.messages import PoolLimits
 
@@ -24,6 +25,11 @@ LEAST_BYTES = 400 * MIB
 PACKAGES = {"mkfs.ext4": "e2fsprogs", "mkfs.xfs": "xfsprogs", "nsenter": "util-linux"}
 
 
+def root_of(settings: AgentSettings, cluster_id: str, node_id: str) -> Path:
+    """Return the folder of a node's pool of images."""
+    return Path(settings.volume_pool_dir, f"{cluster_id}-{node_id}-mirror", "pool")
+
+
 def lack_for_mirrors(settings: AgentSettings, root: Path) -> str:
     """Return why this host cannot have a pool of images at `root`, and what helps; else ""."""
     release = os.uname().release
@@ -32,12 +38,23 @@ def lack_for_mirrors(settings: AgentSettings, root: Path) -> str:
     for device, module in (("/dev/fuse", "fuse"), ("/dev/loop-control", "loop")):
         if not Path(device).exists():
             return f"the kernel has no {device}: run `modprobe {module}`"
-    is_module = Path("/lib/modules", release, "kernel/fs/xfs").exists()
-    if not is_module and "xfs" not in Path("/proc/filesystems").read_text().split():
+    if not _has_xfs(release):
         return "the kernel lacks XFS: install a kernel that has it"
     if missing := sorted(package for program, package in PACKAGES.items() if not find(program)):
         return f"a program is missing: install {' and '.join(missing)}"
     return "" if root.exists() else _lack_for_new_pool(settings, root)
+
+
+def _has_xfs(release: str) -> bool:
+    if "xfs" in Path("/proc/filesystems").read_text().split():
+        return True
+    if os.path.exists(f"/lib/modules/{release}/kernel/fs/xfs"):
+        return True
+    try:  # the node's unit hides the modules, but the kernel loads one that is asked for
+        os.close(kernel.call("syscall", 430, b"xfs", 1))  # fsopen, FSOPEN_CLOEXEC
+    except OSError:
+        return False
+    return True
 
 
 def _lack_for_new_pool(settings: AgentSettings, root: Path) -> str:
