@@ -1,7 +1,7 @@
 """Stand in for the primaries and standbys of volume groups, and say what became of each group.
 
-No data is copied. A copy has the lag that its node has reported, and a node that reports an
-obstacle keeps it, also one to the start of the services.
+No data is copied. A copy by snapshots has the lag that its node has reported, and a node that
+reports an obstacle keeps it, also one to the start of the services.
 """
 
 from collections.abc import Container, Iterator, Mapping, Sequence
@@ -14,7 +14,7 @@ from meshswarm.forecast.ideal import IdealManagers
 from meshswarm.forecast.outage_log import Meter, OutageLog
 from meshswarm.formats.wording import seconds, span
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import CopyState, Standby, VolumeGroup, snapshot_name
+from meshswarm.model.standby import Copying, CopyState, Standby, VolumeGroup, snapshot_name
 from meshswarm.model.task import TaskState
 from meshswarm.reports.explain.standby import switched
 from meshswarm.reports.feature_events import group_changes
@@ -22,12 +22,14 @@ from meshswarm.reports.problems.standby import under_way
 from meshswarm.store.apply import Applied
 from meshswarm.store.assignments import GroupAssignment
 from meshswarm.store.commands import Command
+from meshswarm.store.lookups.mirrors import refuses_epoch
 from meshswarm.store.lookups.standby import sorted_groups, volume_groups_of, why_cannot_start
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.topics.standby import (
     GroupReport,
     ReportDropped,
     ReportFenced,
+    ReportMirror,
     ReportPrimary,
     ReportStandby,
     ReportSync,
@@ -42,6 +44,9 @@ USUAL_LAG_MS = 2_000
 
 STEP_MS = 500
 """The time between two reports of a node."""
+
+PAUSE_MS = {Copying.MIRROR: 3_000, Copying.STREAM: STALL_MS}
+"""How long commits wait for a synchronous standby that has died, until the log has withdrawn it."""
 
 Lags = Mapping[tuple[str, NodeId], int | None]
 """The lag of copies by volume group and node, in milliseconds; None if it is not known."""
@@ -126,6 +131,17 @@ class SimulatedGroups:
             yield from self._of_standby(row, standby, last)
         if row.policy.streams and row.is_ready and not takeover:
             yield from self._of_stream(row)
+        if row.mirror is not None and not refuses_epoch(row):
+            yield from self._of_mirror(row, row.mirror.round)
+
+    def _of_mirror(self, row: VolumeGroup, number: int) -> Iterator[ReportMirror]:
+        """Name the synchronous standbys. A catch-up that is under way takes as long as a copy."""
+        can_catch_up = not row.obstacle and self._ideal.log_time_ms() >= self._began_ms + COPY_MS
+        fit = (x for x in row.standbys if x.state is not CopyState.COPYING and not x.obstacle)
+        able = {*row.synchronous, *(standby.node_id for standby in fit if can_catch_up)}
+        named = tuple(sorted(node_id for node_id in able if node_id in self._up))
+        if named != row.synchronous:
+            yield ReportMirror(id=row.id, node_id=row.primary, round=number, synchronous=named)
 
     def _of_stream(self, row: VolumeGroup) -> Iterator[ReportSync]:
         """Name the synchronous standby. A complete copy is assumed to catch up at once."""
@@ -170,7 +186,7 @@ class SimulatedGroups:
             and not standby.offer
         ):
             yield evolve(report, takeover=takeover.number, snapshot=takeover.snapshot)
-        elif row.policy.streams and standby.state is CopyState.BEHIND:
+        elif row.copying is not Copying.SNAPSHOTS and standby.state is CopyState.BEHIND:
             return
         elif standby.state is not CopyState.WHOLE and now_ms >= whole_ms:
             yield evolve(report, state=CopyState.WHOLE)
@@ -197,8 +213,13 @@ class SimulatedGroups:
                 yield switched(view, row, switch) + (back if is_back else "")
                 if against := why_cannot_start(view, row, row.primary):
                     yield f"the service stays down, since {against}"
-            elif known and known.stream.sync and known.stream.sync not in self._up:
-                yield (
-                    f"commits to {row.title} pause for about {span(STALL_MS)}; then only one disk "
-                    "has them, until a new copy is synchronous"
-                )
+            elif known and not all(node_id in self._up for node_id in known.synchronous):
+                yield self._pause_of(known)
+
+    def _pause_of(self, row: VolumeGroup) -> str:
+        """Return what the loss of a synchronous standby does to the group."""
+        said = f"commits to {row.title} pause for about {span(PAUSE_MS[row.copying])}"
+        if any(node_id in self._up for node_id in row.synchronous):
+            return said
+        goal = "in sync" if row.mirror else "synchronous"
+        return f"{said}; then only one disk has them, until a new copy is {goal}"

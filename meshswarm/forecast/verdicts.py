@@ -13,13 +13,12 @@ from meshswarm.answers import Answer
 from meshswarm.control.volumes.host_volumes import writes_data
 from meshswarm.entry.services import hosts_of, served_labels
 from meshswarm.features.entry.decide.address import can_hold, nodes_for
-from meshswarm.features.standby.agent.streams.primaries import STALL_MS
 from meshswarm.forecast.forecast import Question, forecast_with_view
 from meshswarm.forecast.forecast_result import ServiceForecast
 from meshswarm.forecast.imported_cluster import Assumptions
 from meshswarm.forecast.narrowing import narrowed
 from meshswarm.forecast.outage_log import wanted
-from meshswarm.forecast.standby import USUAL_LAG_MS, Lags
+from meshswarm.forecast.standby import PAUSE_MS, USUAL_LAG_MS, Lags
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.databases import buffering_of, database_of
@@ -27,7 +26,7 @@ from meshswarm.model.entry import DNS_TTL_S, ENTRY
 from meshswarm.model.file import Config, FileKind
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Service, ServiceSpec
-from meshswarm.model.standby import PROTECTION, CopyState, Protection, VolumeGroup
+from meshswarm.model.standby import PROTECTION, Copying, CopyState, Protection, VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume import LostNode
 from meshswarm.reports.problems.managers import broken_links, needed_managers
@@ -47,7 +46,7 @@ SPAN_MS = 240_000
 """A service that is not back after this time counts as staying down."""
 
 INTERVAL_MS = 2_000
-"""How often a standby fetches changes."""
+"""How often a standby fetches a snapshot."""
 
 AFTER_CUT = Assumptions(start_ms=5_000)
 """A host that takes over opens the copies, makes the networks and starts all containers at once.
@@ -160,7 +159,7 @@ def _stacks(view: View, only: Collection[str] | None) -> dict[str, list[Service]
 def _lags(now: View, rest: View, measured: Lags) -> Lags:
     """Return the lag of each copy at rest. Only a copy that is listed as behind can be too old."""
     found: dict[tuple[str, NodeId], int | None] = {}
-    for row in (group for group in rest.volume_sets.values() if not group.policy.streams):
+    for row in (group for group in rest.volume_sets.values() if group.copying is Copying.SNAPSHOTS):
         present = now.volume_sets.get(row.id)
         for key in ((row.id, standby.node_id) for standby in row.standbys):
             copy = present.standby(key[1]) if present and not present.takeover else None
@@ -183,6 +182,12 @@ def _peak_loss_ms(row: VolumeGroup, lag_ms: int | None) -> int:
         return 0
     peak_ms = INTERVAL_MS + (2 * lag_ms if lag_ms > 2 * INTERVAL_MS else max(lag_ms, USUAL_LAG_MS))
     return min(peak_ms, round(1_000 * row.policy.max_loss_s))
+
+
+def _forecast_losses_ms(row: VolumeGroup, cuts: Sequence[_Cut]) -> Iterator[int]:
+    """Yield what the forecasts' takeovers have lost. A mirror loses only within a `max_loss`."""
+    for after in filter(None, (cut.end.volume_sets.get(row.id) for cut in cuts)):
+        yield from (switch.lost_ms or 0 for switch in after.history if switch.epoch >= row.epoch)
 
 
 def _groups(view: View, services: Sequence[Service]) -> list[VolumeGroup]:
@@ -259,9 +264,11 @@ def _judge(
         for forecast in fates
         if forecast.serving
     ]
-    away_ms += (STALL_MS for row in rows if row.policy.streams)
+    away_ms += (PAUSE_MS.get(row.copying, 0) for row in rows)
     copies = ((row, copy.node_id) for row in rows for copy in row.standbys)
     losses_ms = [_peak_loss_ms(row, lags.get((row.id, node_id))) for row, node_id in copies]
+    mirrored = [row for row in rows if row.mirror]
+    losses_ms += (lost_ms for row in mirrored for lost_ms in _forecast_losses_ms(row, cuts))
     is_ready = all(_is_ready(now, row) for row in rows)
     outcome = Survival.IN_PART if verdict.is_partial else Survival.SURVIVES
     return evolve(
@@ -269,6 +276,7 @@ def _judge(
         outcome=outcome if is_ready else Survival.ONCE_IN_SYNC,
         back_s=math.ceil(max(away_ms, default=0) / 1_000),
         loss_s=math.ceil(max(losses_ms, default=0) / 1_000),
+        is_mirrored=bool(mirrored),
     )
 
 
@@ -302,8 +310,8 @@ def _is_ready(now: View, later: VolumeGroup) -> bool:
     row = now.volume_sets.get(later.id)
     if row is None or row.revision != later.revision or row.takeover or not row.is_ready:
         return False
-    if row.policy.streams:
-        ready = [row.stream.sync] if row.stream.sync else []
+    if later.synchronous or not row.max_loss_s:
+        ready = [*row.synchronous]
     else:
         ready = [
             standby.node_id for standby in row.standbys if standby.state is not CopyState.COPYING
@@ -372,6 +380,9 @@ def _why_stuck(end: View, row: VolumeGroup, lost: NodeId) -> Caveat | None:
         return Caveat(Gap.NO_COPY, said, "see `meshswarm volume ls`")
     if any(is_bearable(end, row, offer) for offer in offers):
         return None
+    if row.mirror is not None:
+        said = f"the copy of {WHO} is not in sync, so the takeover waits for you"
+        return Caveat(Gap.COPY_BEHIND, said, "see `meshswarm volume ls`")
     said = f"the copy of {WHO} may lack too many writes, so the takeover waits for you"
     return Caveat(Gap.COPY_BEHIND, said, "see `max_loss`, and `meshswarm volume ls`")
 
@@ -391,14 +402,16 @@ def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
         elif any(is_bare or task.status.has_unnamed_volumes for task in tasks):
             said = f"the unnamed volumes of {WHO} start empty on another server"
             yield Caveat(Gap.STARTS_EMPTY, said, "a deploy with a standby copies them", name)
-        if rows and (rule := buffering_of(spec.task, _configs(view, spec))):
+        needs_sync = any(row.mirror for row in rows)
+        if rows and (rule := buffering_of(spec.task, _configs(view, spec), needs_sync=needs_sync)):
             yield Caveat(
                 Gap.IN_MEMORY, f"{_short(spec.name, spec.stack)} {rule.effect}", rule.help, name
             )
-    if len(groups) > 1 and not all(view.volume_sets[key].policy.streams for key in groups):
+    ways = {view.volume_sets[key].copying for key in groups}
+    if len(groups) > 1 and Copying.SNAPSHOTS in ways:
         said = f"the data of {WHO} comes back from different moments"
         way = "`standby: auto` copies it together, if the services can share a node"
-        if any(view.volume_sets[key].policy.streams for key in groups):
+        if Copying.STREAM in ways:
             way = "give PostgreSQL `standby: true`, so that `standby: auto` copies it together"
         yield from (Caveat(Gap.DIFFERENT_MOMENTS, said, way, name) for name in groups.values())
 

@@ -19,10 +19,7 @@ POSTGRES_HOME = "/var/lib/postgresql"
 
 @frozen
 class Buffering:
-    """A setting with which a program confirms writes that are only in its own memory.
-
-    Writes in the kernel's cache do not count, since a snapshot includes them.
-    """
+    """A setting with which a program confirms writes that are not on its disk yet."""
 
     setting: str
     """A pattern for its name in a command, a variable or a configuration file."""
@@ -90,13 +87,36 @@ class Program:
     database_path: str = ""
     """Where it keeps its files, if it is a database whose files must be copied at one moment."""
     buffering: Buffering | None = None
+    """How it keeps writes in its own memory. A snapshot has those in the kernel's cache."""
     startup: Startup | None = None
+    unsynced: tuple[Buffering, ...] = ()
+    """How it confirms writes before it syncs them, if that differs from `buffering`."""
 
 
 _RARELY, _LATE = "saves only every few minutes", "confirms commits up to 1 s before it writes them"
 _LOG = "add `--appendonly yes` to"
 _KEEP = " (to keep its data, first run `config set appendonly yes` in it)"
 """Without a log, a Redis that is started with that option ignores its dump."""
+
+_UNSYNCED = "confirms writes before it syncs them"
+_LATE_COMMITS = Buffering(
+    "synchronous.commit", "off|false|no|0", _LATE, "set `synchronous_commit=on`"
+)
+_FLUSH_LOG, _FLUSH_EACH = "flush.log.at.trx.commit", "set `innodb_flush_log_at_trx_commit=1`"
+
+
+def _unsynced_redis(place: str) -> tuple[Buffering, ...]:
+    """Return the rules of a Redis whose options are given in this place."""
+    both = f"add `--appendonly yes --appendfsync always` to {place}{_KEEP}"
+    return Buffering("appendonly", "no|", _RARELY, both), _unsynced_log(place)
+
+
+def _unsynced_log(place: str) -> Buffering:
+    way = f"add `--appendfsync always` to {place}"
+    return Buffering("appendfsync", "everysec|no|", _UNSYNCED, way)
+
+
+_NO_AOF = Buffering("aof_enabled", "no", _RARELY, "set its `AOF_ENABLED` variable to yes")
 
 _POSTGRES = Startup(
     f"{POSTGRES_HOME}/data",
@@ -146,15 +166,17 @@ PROGRAMS = (
         POSTGRES,
         "postgres(ql)?|postgis|pgvector|timescaledb(-ha)?",
         POSTGRES_HOME,
-        Buffering("synchronous.commit", "off|false|no|0", _LATE, "set `synchronous_commit=on`"),
+        _LATE_COMMITS,
         _POSTGRES,
+        (Buffering("fsync", "off|false|no|0", _UNSYNCED, "set `fsync=on`"), _LATE_COMMITS),
     ),
     Program(
         "MariaDB or MySQL",
         "mariadb|mysql|percona(-server)?",
         "/var/lib/mysql",
-        Buffering("flush.log.at.trx.commit", "0", _LATE, "set `innodb_flush_log_at_trx_commit=1`"),
+        Buffering(_FLUSH_LOG, "0", _LATE, _FLUSH_EACH),
         _MYSQL,
+        (Buffering(_FLUSH_LOG, "0|2", _UNSYNCED, _FLUSH_EACH),),
     ),
     Program(
         "MongoDB",
@@ -165,17 +187,20 @@ PROGRAMS = (
     Program(
         "Bitnami's Redis or Valkey",
         "bitnami(legacy)?/(redis|valkey)",
-        buffering=Buffering("aof_enabled", "no", _RARELY, "set its `AOF_ENABLED` variable to yes"),
+        buffering=_NO_AOF,
+        unsynced=(_NO_AOF, _unsynced_log("its `EXTRA_FLAGS` variable")),
     ),
     Program(
         "Redis Stack",
         "redis-stack(-server)?",
         buffering=Buffering("appendonly", "no|", _RARELY, f"{_LOG} REDIS_ARGS{_KEEP}"),
+        unsynced=_unsynced_redis("REDIS_ARGS"),
     ),
     Program(
         "Redis or Valkey",
         "redis|valkey|keydb",
         buffering=Buffering("appendonly", "no|", _RARELY, f"{_LOG} its command{_KEEP}"),
+        unsynced=_unsynced_redis("its command"),
     ),
     Program(
         "Dragonfly",
@@ -290,10 +315,15 @@ def database_of(task: TaskSpec) -> str:
     return program.name if program and program.database_path else ""
 
 
-def buffering_of(task: TaskSpec, files: Iterable[str] = ()) -> Buffering | None:
-    """Return how the task delays writes, if it does. `files` has the texts of its configs."""
+def buffering_of(
+    task: TaskSpec, files: Iterable[str] = (), *, needs_sync: bool = False
+) -> Buffering | None:
+    """Return how the task delays writes, if it does. `files` has the texts of its configs.
+
+    With `needs_sync`, writes in the kernel's cache count as delayed too.
+    """
     program = program_of(task)
-    if program is None or (rule := program.buffering) is None:
+    if program is None or program.buffering is None:
         return None
     lines = [x for text in files for x in text.splitlines() if not x.lstrip().startswith("#")]
     lines += (f"{key}={value}" for key, value in task.environment.items())
@@ -303,5 +333,8 @@ def buffering_of(task: TaskSpec, files: Iterable[str] = ()) -> Buffering | None:
         values = re.findall(rf"{setting}[ \t=\"']+(\w+)", "\n".join(lines).lower())
         return str(values[-1]) if values else ""
 
-    is_off = rule.switch and value_of(rf"\b{rule.switch}") != "true"
-    return rule if is_off or re.fullmatch(rule.risky, value_of(rule.setting)) else None
+    for rule in program.unsynced if needs_sync and program.unsynced else [program.buffering]:
+        is_off = rule.switch and value_of(rf"\b{rule.switch}") != "true"
+        if is_off or re.fullmatch(rule.risky, value_of(rule.setting)):
+            return rule
+    return None

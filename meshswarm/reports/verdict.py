@@ -73,6 +73,8 @@ class Verdict:
     """The longest outage, without the programs' own start; None unless the stack comes back."""
     loss_s: int | None = None
     """The most seconds of writes that a copy lacks; None unless the stack comes back."""
+    is_mirrored: bool = False
+    """Whether a mirror copies some of the data. It promises only the synced writes."""
     fatal_nodes: tuple[str, ...] = ()
     exceptions: tuple[Caveat, ...] = ()
 
@@ -121,6 +123,8 @@ class Verdict:
         if self.loss_s and self.cut_loss_s:
             lost = f"up to {seconds(self.loss_s)} of writes are lost"
             return f"{back}, and {lost} ({seconds(self.cut_loss_s)} in a network cut)"
+        if self.is_mirrored:
+            return f"{back}, and no synced write is lost"
         may_lose = any(caveat.code in COSTS_DATA for caveat in self.exceptions)
         return back if may_lose else f"{back}, and no writes are lost"
 

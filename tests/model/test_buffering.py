@@ -34,6 +34,26 @@ def test_settings(image, command, environment, config, is_risky):
     assert is_risky == (buffering_of(task, [config]) is not None)
 
 
+@pytest.mark.parametrize(
+    ("image", "command", "advice"),
+    [
+        ("redis", "", "--appendonly yes --appendfsync always"),
+        ("redis", "--appendonly yes --no-appendfsync-on-rewrite no", "add `--appendfsync always`"),
+        ("redis", "--appendonly yes --appendfsync always", None),
+        ("bitnami/redis", "", "EXTRA_FLAGS"),
+        ("postgres", "-c fsync=off", "fsync=on"),
+        ("postgres", "-c synchronous_commit=off", "synchronous_commit=on"),
+        ("postgres", "-c wal_sync_method=fsync", None),
+        ("mariadb", "--innodb-flush-log-at-trx-commit=2", "trx_commit=1"),
+        ("mariadb", "", None),
+        ("eclipse-mosquitto", "", "persistence true"),
+    ],
+)
+def test_a_mirror_needs_each_write_to_be_synced(image, command, advice):
+    rule = buffering_of(TaskSpec(image=image, command=tuple(command.split())), needs_sync=True)
+    assert advice in rule.help if advice else rule is None
+
+
 def test_redis_is_not_a_database_whose_files_need_one_moment():
     assert "" == database_of(TaskSpec(image="redis"))
 

@@ -1,10 +1,12 @@
 """A `ModelWorld` whose nodes have volume pools, and whose agents report on volume groups."""
 
+from collections.abc import Container, Iterator, Sequence
 from typing import Any
 
 from attrs import evolve
 
 from meshswarm.ids import NodeId
+from meshswarm.model.network import DEFAULT_POOL, Wire
 from meshswarm.model.node import Node
 from meshswarm.model.node_condition import ConditionKind, NodeCondition, Symptoms
 from meshswarm.model.service import RuntimeKind, ServiceSpec
@@ -12,12 +14,14 @@ from meshswarm.model.standby import CopyState, PoolFacts, StandbyPolicy, VolumeG
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import Command, PutService
+from meshswarm.store.lookups.mirrors import refuses_epoch
 from meshswarm.store.lookups.standby import sorted_groups, volume_group_of
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics.nodes import ReportSymptoms
 from meshswarm.store.topics.standby import (
     GroupReport,
     ReportDropped,
+    ReportMirror,
     ReportPrimary,
     ReportStandby,
     ReportStartCheck,
@@ -50,6 +54,16 @@ def stateful(
 A, B, C = (pooled(name) for name in "abc")
 
 
+def mirroring(node: Node, number: int, obstacle: str = "") -> Node:
+    """Return the node in the overlay, with a release that has the mirror."""
+    wire = Wire(address=f"10.0.0.{number}", pool=DEFAULT_POOL, mtu=1390)
+    facts = evolve(node.description, wire=wire, volume_pool=PoolFacts(mirror_obstacle=obstacle))
+    return evolve(node, number=number, description=facts)
+
+
+MIRRORING = mirroring(A, 1), mirroring(B, 2), mirroring(C, 3)
+
+
 class StandbyWorld(ModelWorld):
     """Agents do all their work on groups at once. Only a test makes offers and last snapshots."""
 
@@ -57,11 +71,13 @@ class StandbyWorld(ModelWorld):
         super().__init__(*(nodes or (A, B, C)))
         self.slow: set[NodeId] = set()
         """The nodes that do no work on volume groups."""
+        self.lagging: set[NodeId] = set()
+        """The nodes whose mirrored copies do not get in sync."""
 
     @classmethod
-    def with_db(cls, policy: StandbyPolicy = ONE_COPY) -> StandbyWorld:
+    def with_db(cls, policy: StandbyPolicy = ONE_COPY, nodes: Sequence[Node] = ()) -> StandbyWorld:
         """Return a world at rest, in which `db` runs on `a`, and `b` is the first standby."""
-        world = cls()
+        world = cls(*nodes)
         world.deploy(stateful("db", "data", standby=policy))
         assert (A.id, B.id) == (world.row.primary, world.row.standbys[0].node_id)
         return world
@@ -137,6 +153,7 @@ class StandbyWorld(ModelWorld):
                     standby for standby in row.standbys if standby.state is CopyState.COPYING
                 )
                 found += [standby_report(row, standby.node_id) for standby in copying]
+            found += mirror_reports(row, {*self.lagging, *self.dead_since})
         return [report for report in found if report.node_id not in {*self.slow, *self.dead_since}]
 
     def offer(self, by: Node, number: int = 7, age_ms: int | None = 0) -> None:
@@ -172,6 +189,16 @@ class StandbyWorld(ModelWorld):
     def standbys(self) -> str:
         """Return the names of the only volume group's standbys, as one word."""
         return "".join(self.view.nodes[standby.node_id].name for standby in self.row.standbys)
+
+
+def mirror_reports(row: VolumeGroup, late: Container[NodeId]) -> Iterator[ReportMirror]:
+    """Yield the primary's report, unless the complete copies that are not `late` are in sync."""
+    complete = (copy.node_id for copy in row.standbys if copy.state is not CopyState.COPYING)
+    named = tuple(sorted(node_id for node_id in complete if node_id not in late))
+    if row.mirror and named != row.synchronous and not refuses_epoch(row):
+        yield ReportMirror(
+            id=row.id, node_id=row.primary, round=row.mirror.round, synchronous=named
+        )
 
 
 def primary_report(row: VolumeGroup, **fields: Any) -> ReportPrimary:

@@ -28,6 +28,7 @@ from meshswarm.store.lookups.standby import volume_group_of
 from meshswarm.store.topics.standby import ReportDropped, ReportPrimary, ReportStandby
 from meshswarm.store.view import Table, View
 from tests.support.fake_cluster import SINCE_MS, FakeClient, cluster_of
+from tests.support.standby_world import mirror_reports, mirroring
 
 STANDBY = "x-meshswarm: {volumes: {standby: true}}"
 PLAIN = "image: 'db:1', volumes: ['data:/data']"
@@ -42,6 +43,8 @@ class Cluster(FakeClient):
         self.folder, self.capsys, self.links, self.on_change = folder, capsys, [self], self._second
         self.down, self.hanging, self.retained_data = set(), set(), {}
         self.copy_state, self.age_ms, self.takes_snapshots = CopyState.WHOLE, 0, True
+        self.lagging = set()
+        """The nodes whose mirrored copies do not get in sync."""
         self.started = []
         """The service, the image and the epoch of the first set for each task that has started."""
         self.sights = {}
@@ -49,6 +52,13 @@ class Cluster(FakeClient):
         self.out = self.err = ""
         for name in ("n1", "n2", "n3"):
             self.describe(name, runtimes=tuple(RuntimeKind), volume_pool=PoolFacts())
+
+    def let_mirror(self):
+        """Give all hosts what the mirror needs."""
+        for number, node in enumerate(self.view.sorted_nodes(), 1):
+            self.view = evolve(
+                self.view, nodes=self.view.nodes.set(node.id, mirroring(node, number))
+            )
 
     def describe(self, name, **facts):
         node = self.view.find_node(name)
@@ -158,6 +168,7 @@ class Cluster(FakeClient):
         yield from (
             ReportStandby(node_id=standby.node_id, **facts, **copy) for standby in row.standbys
         )
+        yield from mirror_reports(row, {f"id{name}" for name in self.down | self.lagging})
         yield from (ReportDropped(id=row.id, node_id=node_id) for node_id in row.dropped)
 
 

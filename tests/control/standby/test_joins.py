@@ -40,8 +40,8 @@ def needing(spec, *names):
 class World(StandbyWorld):
     """The agents also carry takeovers out, and all starts of tasks are on record."""
 
-    def __init__(self, *specs):
-        super().__init__()
+    def __init__(self, *specs, nodes=()):
+        super().__init__(*nodes)
         self.starts = {}
         self.deploy(*specs)
         self.wait(60_000)
