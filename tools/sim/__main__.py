@@ -11,6 +11,7 @@ from tools.sim import ideal_run, run
 from tools.sim._batch import run_seeds
 from tools.sim.faults.drawing import Fault
 from tools.sim.mirror import run as mirror_run
+from tools.sim.mirrored.casts import MIRRORED, MIRRORED_JOINS, SECOND_MIRROR_LOSS
 from tools.sim.placement import run as placement_run
 from tools.sim.postgres.world import CAST
 from tools.sim.standby import run as standby_run
@@ -21,7 +22,7 @@ from tools.sim.standby.witness import WITH_SNAPSHOTS, WITH_STREAMS
 
 CASTS = (
     *(standby_run.SNAPSHOTS, JOINS, GROWTH, CAST, WITH_SNAPSHOTS, WITH_STREAMS),
-    *(SECOND_LOSS, SECOND_STREAM_LOSS),
+    *(SECOND_LOSS, SECOND_STREAM_LOSS, MIRRORED, MIRRORED_JOINS, SECOND_MIRROR_LOSS),
 )
 
 PROGRESS_EVERY_S = 60
@@ -133,7 +134,8 @@ def parser() -> argparse.ArgumentParser:
         "second-loss, second-loss-postgres: a new primary is lost too; "
         "witness, witness-postgres: two servers and a distant witness; "
         "postgres: a database that streams; placement: full nodes, moves and priorities; "
-        "mirror: the protocol that mirrors an image "
+        "mirror: the protocol that mirrors an image; "
+        "mirrored, joins-mirrored, second-loss-mirrored: whole clusters with that protocol "
         "(default: bare or whole, by chance)",
     )
     parser.add_argument(

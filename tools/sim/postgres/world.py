@@ -12,10 +12,9 @@ from meshswarm.forecast.trace import Listener
 from meshswarm.ids import NodeId
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import StandbyPolicy
-from meshswarm.store.lookups.standby import sorted_groups
 from tools.sim.postgres.ledger import StreamLedger
 from tools.sim.postgres.servers import VOLUME, Postgres, Running, SimServers
-from tools.sim.standby.faults import RESTART_MS, Fault, StandbyFaults
+from tools.sim.standby.faults import Fault, SynchronousFaults
 from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.run import Cast
 from tools.sim.standby.users import StandbyUser
@@ -97,21 +96,13 @@ class StreamUser(StandbyUser):
         return {"db": evolve(spec, task=evolve(spec.task, mounts=spec.task.mounts[:1]))}
 
 
-class StreamFaults(StandbyFaults):
-    """Faults that hit the standby as often as the primary."""
+class StreamFaults(SynchronousFaults):
+    """Also stalls and damages copies."""
 
     _world: StreamWorld
-    BLIP_MS, STOP_MS = 3_000, RESTART_MS // 2
 
     def _deadly(self) -> list[Fault]:
         return [*super()._deadly(), self.stall, self.stall, self.damage]
-
-    def _victim(self) -> StandbyHost:
-        rows = sorted_groups(self._world.ledger.view)
-        copies = [standby.node_id for row in rows for standby in row.standbys]
-        if copies and self._rng.random() < 0.4:
-            return self._world.standby_hosts[self._rng.choice(copies)]
-        return super()._victim()
 
     async def stall(self, host: StandbyHost, lasts_ms: int) -> None:
         """Let all copies stall again and again, also while they join."""

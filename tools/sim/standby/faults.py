@@ -289,5 +289,18 @@ class StandbyFaults:
             network.weather = Weather()
 
 
+class SynchronousFaults(StandbyFaults):
+    """Faults for groups with the short lease. They hit a standby as often as the primary."""
+
+    BLIP_MS, STOP_MS = 3_000, RESTART_MS // 2
+
+    def _victim(self) -> StandbyHost:
+        rows = sorted_groups(self._world.ledger.view)
+        copies = [standby.node_id for row in rows for standby in row.standbys]
+        if copies and self._rng.random() < 0.4:
+            return self._world.standby_hosts[self._rng.choice(copies)]
+        return super()._victim()
+
+
 def _both_ways(some: Iterable[str], others: Collection[str]) -> set[tuple[str, str]]:
     return {path for a in some for b in others if a != b for path in ((a, b), (b, a))}

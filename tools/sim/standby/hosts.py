@@ -12,6 +12,7 @@ from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import Host
 from meshswarm.forecast.ideal_agent import SimRuntime
 from meshswarm.ids import NodeId, TaskId
+from meshswarm.model.network import Wire
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.node_condition import ConditionKind, NodeCondition
 from meshswarm.model.service import TaskSpec
@@ -28,6 +29,7 @@ class StandbyHost(Host):
     """A host with a volume pool and a fence."""
 
     storage: Storage = Factory(Storage)
+    wire: Wire = Wire()
     boot_rate: float = 1.0
     """The speed of the clock by which it counts leases; 1.0 is right."""
     leases: dict[TaskId, Leased] = Factory(dict)
@@ -47,7 +49,7 @@ class StandbyHost(Host):
     @property
     def description(self) -> NodeDescription:
         """The resources that the host offers, with its pool."""
-        return evolve(super().description, volume_pool=self.storage.facts)
+        return evolve(super().description, volume_pool=self.storage.facts, wire=self.wire)
 
     def volumes_of(self, task_id: TaskId) -> list[str]:
         """Return the volumes that a task of this host mounts."""

@@ -6,7 +6,7 @@ the power cut, its stated loss must cover the writes that were not durable, then
 Only a user may give writes up for a copy from before the last takeover, move or restore.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from meshswarm.forecast.clock import Violation
 from meshswarm.forecast.trace import Trace
@@ -91,6 +91,10 @@ class Ledger(ControlChecker):
                 self.confirmed |= live.data
         for asked in self._asked.values():  # the primary may not have taken the snapshot yet
             asked |= {name: entry[: len(self.confirmed[name])] for name, entry in asked.items()}
+
+    def copies_on(self, host: StandbyHost) -> Iterable[Data]:
+        """Return the data from which the host could take over."""
+        return [data for taken in host.storage.snapshots.values() for data in taken.values()]
 
     # --- the log ----------------------------------------------------------------------------------
 
@@ -228,6 +232,7 @@ def _in_words(row: VolumeGroup) -> str:
     takeover = row.takeover
     notes = (
         "" if row.is_ready else "not ready",
+        f"round {row.mirror.round} with [{' '.join(row.synchronous)}]" if row.mirror else "",
         f"drops {' '.join(row.dropped)}" if row.dropped else "",
         f"moves to {row.moves_to}" if row.moves_to else "",
         f"{takeover.kind.value} {takeover.number} {takeover.snapshot}" if takeover else "",

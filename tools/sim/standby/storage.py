@@ -72,8 +72,8 @@ class Storage:
             live.sync()
 
 
-class SimPool:
-    """The `Pool` of one process. `in_use` returns the volumes that running containers mount."""
+class SimVolumes:
+    """The engine's side of a pool. `in_use` returns the volumes that running containers mount."""
 
     def __init__(
         self, storage: Storage, loop: EventLoop, rng: random.Random, in_use: Callable[[], set[str]]
@@ -92,6 +92,30 @@ class SimPool:
         if fails or self._storage.is_broken:
             raise Unavailable("the pool fails")
 
+    def _refuse_used(self, volumes: Collection[str]) -> None:
+        if used := self._in_use().intersection(volumes):
+            raise Unavailable(f"a container uses {min(used)}")
+
+    async def hide(self, group_id: str, volume: str) -> None:
+        """Remove the engine's volume if it points at the live folder, even a missing one."""
+        if self._storage.shown.get(volume) == group_id:
+            del self._storage.shown[volume]
+
+    async def check_absent(self, group_id: str, volumes: Collection[str]) -> None:
+        """Raise `Conflict` if the engine has other data under one of these names."""
+        for name in volumes:
+            if name in self._storage.plain or self._storage.shown.get(name, group_id) != group_id:
+                raise Conflict(f"the engine has a volume {name}")
+
+    async def check_unused(self, volumes: Collection[str]) -> None:
+        """Raise `Unavailable` if a running container mounts one of these volumes."""
+        await self._work()
+        self._refuse_used(volumes)
+
+
+class SimPool(SimVolumes):
+    """The `Pool` of one process."""
+
     def _snapshots(self, group_id: str) -> dict[str, Data]:
         return self._storage.snapshots.setdefault(group_id, {})
 
@@ -104,10 +128,6 @@ class SimPool:
         if group_id not in self._storage.live:
             raise Unavailable("there is no live data")
         return self._storage.live[group_id]
-
-    def _refuse_used(self, volumes: Collection[str]) -> None:
-        if used := self._in_use().intersection(volumes):
-            raise Unavailable(f"a container uses {min(used)}")
 
     async def contents(self, group_id: str) -> Contents:
         """Return the host's data of a volume group."""
@@ -165,22 +185,6 @@ class SimPool:
             writes = live.data.pop(volume)
             if keeps:
                 self._storage.plain[volume] = writes
-
-    async def hide(self, group_id: str, volume: str) -> None:
-        """Remove the engine's volume if it points at the live folder, even a missing one."""
-        if self._storage.shown.get(volume) == group_id:
-            del self._storage.shown[volume]
-
-    async def check_absent(self, group_id: str, volumes: Collection[str]) -> None:
-        """Raise `Conflict` if the engine has other data under one of these names."""
-        for name in volumes:
-            if name in self._storage.plain or self._storage.shown.get(name, group_id) != group_id:
-                raise Conflict(f"the engine has a volume {name}")
-
-    async def check_unused(self, volumes: Collection[str]) -> None:
-        """Raise `Unavailable` if a running container mounts one of these volumes."""
-        await self._work()
-        self._refuse_used(volumes)
 
     async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
         """Return the volume groups whose live data differs from their snapshots."""

@@ -6,7 +6,7 @@ from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.forecast.clock import Violation
 from meshswarm.model.node import NodeRole
 from meshswarm.model.standby import StandbyPolicy
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
 from tools.sim.checkers.problems import Row, key_of, malformed, rows_in, troubles, unfolded
 from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.world import StandbyWorld
@@ -81,9 +81,11 @@ class Verdicts:
         if 2 * sum(host.role is NodeRole.MANAGER for host in others) <= world.shape.managers:
             yield f"no majority would be left without {primary.id}, the primary of {name}"
         confirmed = world.ledger.confirmed.get(name, ())
-        allowed_ms = 0 if policy.streams else 1_000 * policy.max_loss_s
-        sets = (snapshots for host in others for snapshots in host.storage.snapshots.values())
-        copies = (data[name] for snapshots in sets for data in snapshots.values() if name in data)
+        row = groups_by_volume(world.ledger.view).get(name)
+        is_lossless = policy.streams or (row and row.mirror and not policy.allows_loss)
+        allowed_ms = 0 if is_lossless else 1_000 * policy.max_loss_s
+        held = (data for host in others for data in world.ledger.copies_on(host))
+        copies = (data[name] for data in held if name in data)
         lacks = (
             confirmed[len(copy) :]
             for copy in copies

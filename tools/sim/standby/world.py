@@ -13,6 +13,7 @@ from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.features.standby import access
 from meshswarm.features.standby.agent.deputy import stand_in
 from meshswarm.features.standby.agent.keeper import GroupKeeper
+from meshswarm.features.standby.agent.mirrored.mirrors import Mirrors
 from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import HEARTBEAT_MS, Host, Shape
@@ -81,6 +82,10 @@ class StandbyWorld(World):
 
     def servers_of(self, host: StandbyHost, loop: EventLoop, rng: random.Random) -> Servers | None:
         """Return the PostgreSQL servers of a new process; None, since this world has none."""
+        return None
+
+    def mirrors_of(self, host: StandbyHost, loop: EventLoop, rng: random.Random) -> Mirrors | None:
+        """Return the mirrors of a new process; None, since this world has none."""
         return None
 
     def kill(self, node_id: NodeId, *, power: bool = False) -> None:
@@ -172,6 +177,7 @@ class _StandbyProcess(Process):
             pool,
             SimDatagrams(world.post, host.id, loop),
             servers=world.servers_of(host, loop, rng),
+            mirrors=world.mirrors_of(host, loop, rng),
         )
         agent.supervisor.volume_groups, agent.parts["volume groups"] = keeper, keeper.run
         return agent
