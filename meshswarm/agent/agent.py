@@ -166,6 +166,7 @@ class Agent:
         if fence is not None:
             renewals = self._contact.renewals(fence, self.supervisor, self.runtime_of)
             self.supervisor.renewals, self.parts["fence"] = renewals, renewals.run
+            self._prober.was_held = renewals.was_held
             for runtime in self.runtimes.values():
                 runtime.board.before_step = renewals.before_step
 

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 lazy import ctypes
 
-_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN, _PIDFD_GETFD = 424, 434, 438
 """The numbers of the system calls, which are the same on x86-64 and aarch64."""
 
 
@@ -28,6 +28,11 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
         signal.pidfd_send_signal(pidfd, number)
     else:
         _call("syscall", _PIDFD_SEND_SIGNAL, pidfd, number, None, 0)
+
+
+def pidfd_getfd(pidfd: int, descriptor: int) -> int:
+    """Return a copy of one of the descriptors of the process with this pidfd."""
+    return _call("syscall", _PIDFD_GETFD, pidfd, descriptor, 0)
 
 
 def memfd_create(name: str, flags: int = 0) -> int:

@@ -23,6 +23,7 @@ from meshswarm.ids import TaskId
 from meshswarm.model.service import RuntimeKind
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE
+from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.docker
 
@@ -153,6 +154,30 @@ def test_the_kernel_alone_stops_traffic_and_a_later_renewal_does_not_count(
     assert (True, False) == (host.fence.has_cut(T1), box.answers())
     host.hold(box.leased(LONG_MS, grace_s=0))
     eventually(has_ended(box))
+
+
+def test_a_hold_delays_answers_and_new_connections_until_it_is_released(host, box):
+    route = box.inside("ip", "-4", "route", "show", "scope", "link").split()
+    box.inside("ip", "route", "change", *route, "rto_min", "110s")  # no timer sends the answer
+    with box.connect() as connection:
+        host.hold(evolve(box.leased(LONG_MS), held_until_ms=boot_ms() + LONG_MS))
+        assert not echoes(connection)
+        with pytest.raises(TimeoutError):
+            box.connect()
+        host.hold(box.leased(LONG_MS))
+        connection.settimeout(30)
+        assert (b"?", True, False) == (connection.recv(1), box.answers(), host.fence.has_cut(T1))
+
+
+def test_a_hold_spares_companions_and_ends_without_agent_and_watchdog(host, box):
+    with box.connect() as connection:
+        held = evolve(box.leased(LONG_MS), held_until_ms=boot_ms() + LONG_MS)
+        host.hold(evolve(held, companions=connection.getsockname()[:1]))
+        assert echoes(connection)
+        host.hold(evolve(held, held_until_ms=(until_ms := boot_ms() + 1_000)))
+        host.signal(signal.SIGKILL)
+        connection.settimeout(PATIENCE_S)
+        assert (True, True) == (echoes(connection), boot_ms() >= until_ms)
 
 
 def test_the_watchdog_signals_and_kills_a_task_and_then_ends(host: Fenced, box: Box) -> None:

@@ -118,6 +118,8 @@ class HostFence:
             can_be_cut=task.can_be_cut and not process,
             must_be_cut=task.must_be_cut,
             addresses=task.addresses,
+            held_until_ms=task.held_until_ms,
+            companions=task.companions,
             permit=str(self._permits / task.task_id) if self._permits and not process else "",
         )
 

@@ -32,6 +32,10 @@ class Leased:
     """Whether the task is replaced before its grace period ends, as those of volume groups are."""
     addresses: tuple[str, ...] = ()
     """The task's addresses in networks across hosts."""
+    held_until_ms: int = 0
+    """Until then, nothing that the task sends may leave. A later order can end that earlier."""
+    companions: tuple[str, ...] = ()
+    """The addresses that the task still reaches while it is held: those of its volume group."""
 
 
 class Fence(Protocol):

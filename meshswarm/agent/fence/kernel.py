@@ -3,6 +3,8 @@
 Packets pass only while the *gate* names a set whose elements have not timed out. The kernel counts
 a timeout from when it gets it, which may be long after it was computed. So a new deadline goes into
 a second set, and the gate is turned to that set only after the clock has shown that it was on time.
+
+A *hold* is a chain of its own in the same table. It can only drop packets, and times out too.
 All calls block.
 """
 
@@ -26,6 +28,9 @@ KERNEL_SLACK_MS = 500
 RESERVE_MS = 4_000
 """The kernel's deadline is renewed when it is this near. That leaves time to replace a watchdog."""
 
+_BARE_ACK = "tcp flags == ack meta length <= 100"
+"""Matches a packet with nothing but headers, in IPv4 or IPv6. Short data has the flag PSH."""
+
 
 class KernelFence:
     """One task's table. `run` carries out nftables commands as one transaction, or raises
@@ -43,7 +48,7 @@ class KernelFence:
         self._addresses = ", ".join(str(IPv4Address(address)) for address in addresses)
         self._table, self._run, self._boot_ms = f"inet meshswarm_fence_{name}", run, boot_ms
         self._is_built, self._until_ms = False, 0
-        self._spare = "a"
+        self._spare, self._held_until_ms = "a", 0
         self.has_lapsed = False
         """Whether the deadline of an earlier watchdog has passed."""
         if f"table {self._table}" in run("list tables").splitlines():
@@ -80,10 +85,7 @@ class KernelFence:
 
     def _fill_spare(self, until_ms: int) -> None:
         where, began_ms = f"{self._table} {self._spare}", self._boot_ms()
-        seconds, milliseconds = divmod(max(1, until_ms - began_ms), 1_000)
-        minutes, seconds = divmod(seconds, 60)
-        timeout = f"timeout {minutes}m{seconds}s{milliseconds + 10}ms"  # less than a tick is never
-        self._run(f"flush set {where}\nadd element {where} {{ ipv4 {timeout}, ipv6 {timeout} }}")
+        self._run(_filled(where, until_ms - began_ms))
         if self._boot_ms() - began_ms > KERNEL_SLACK_MS - 50:
             raise TimeoutError("the kernel got the deadline too late")
 
@@ -109,9 +111,43 @@ class KernelFence:
         lines.append(f"add rule {table} postrouting tcp flags & rst == rst accept")
         return "\n".join(lines)
 
+    def hold(self, until_ms: int, companions: Sequence[str]) -> bool:
+        """Drop what the task sends until `until_ms`, except to these addresses; 0 ends the hold.
+
+        The task still receives and acknowledges, so its clients do not back off. It accepts no
+        connection, so a new request stays with its sender. Name servers are still reached, since a
+        look-up would fail and not wait. Return whether this call has ended a hold.
+        """
+        table, left_ms = self._table, until_ms - self._boot_ms()
+        if (until_ms := until_ms if left_ms > 0 else 0) == self._held_until_ms:
+            return False
+        passing = ["oif 1", _BARE_ACK, "tcp flags & rst == rst", "udp dport 53", "tcp dport 53"]
+        passing += [f"ip daddr {IPv4Address(address)}" for address in companions]
+        commands = [
+            f"add table {table}",
+            f"add set {table} held {{ type nf_proto; flags timeout; }}",
+            f"add chain {table} hold {{ type filter hook postrouting priority 1; }}",
+            f"flush chain {table} hold",
+        ]
+        if until_ms:
+            commands += [f"add rule {table} hold {match} accept" for match in passing]
+            commands.append(f"add rule {table} hold meta nfproto @held drop")
+            commands.append(_filled(f"{table} held", left_ms))
+        self._run("\n".join(commands))
+        self._held_until_ms = until_ms
+        return not until_ms
+
     def remove(self) -> None:
         """Let all traffic pass."""
         self._run(f"add table {self._table}\ndelete table {self._table}")
+
+
+def _filled(where: str, span_ms: int) -> str:
+    """Return the commands after which a set matches all packets for `span_ms`."""
+    seconds, milliseconds = divmod(max(1, span_ms), 1_000)
+    minutes, seconds = divmod(seconds, 60)
+    timeout = f"timeout {minutes}m{seconds}s{milliseconds + 10}ms"  # less than a tick is never
+    return f"flush set {where}\nadd element {where} {{ ipv4 {timeout}, ipv6 {timeout} }}"
 
 
 # --- the fence during a container's start ---------------------------------------------------------

@@ -1,14 +1,19 @@
 """Find the processes of containers and their network namespaces, without asking the engine."""
 
+import logging
 import os
 import re
+import socket
 from collections.abc import Collection, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from meshswarm.agent.network import programs
 from meshswarm.agent.network.programs import Nftables
 from meshswarm.agent.runtimes import procfs
 from meshswarm.agent.runtimes.procfs import Mark
+from meshswarm.formats.linux_calls import pidfd_getfd
+
+log = logging.getLogger(__name__)
 
 ALL_AGAIN_MS = 200
 """How long a process that belongs to no wanted container is not looked at again."""
@@ -77,6 +82,56 @@ def reset_connections(first: Mark) -> None:
         is_ours = os.path.samestat(os.fstat(file.fileno()), os.stat(_net(os.getpid())))
         if first.is_alive and not is_ours:
             programs.inside(file.fileno(), lambda: programs.run(*command))
+
+
+def push_connections(containers: Collection[str]) -> None:
+    """Let the TCP connections of these containers send at once what a hold has kept back.
+
+    Their timers have backed off, so they might wait again for as long as the hold has lasted.
+    """
+    for container, marks in Finder().find(containers, 0).items():
+        try:
+            unsent = _with_unsent(marks[0].pid) if marks else set()
+            for mark in marks:
+                _push(mark, unsent)
+        except OSError as error:
+            log.warning("container=%.12s sends its answers late: %s", container, error)
+
+
+def _with_unsent(pid: int) -> set[str]:
+    """Return the TCP sockets with unsent data in a process's namespace, as /proc names them."""
+    found: set[str] = set()
+    for table in ("tcp", "tcp6"):
+        with suppress(FileNotFoundError), open(f"/proc/{pid}/net/{table}") as file:  # no IPv6
+            rows = map(str.split, file.readlines()[1:])
+            found.update(f"socket:[{row[9]}]" for row in rows if int(row[4].partition(":")[0], 16))
+    return found
+
+
+def _push(mark: Mark, unsent: set[str]) -> None:
+    """Push those of these sockets that the process has, and take them out of the set."""
+    if not unsent or (pidfd := procfs.open_pidfd(mark)) is None:
+        return
+    with ExitStack() as stack, suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+        stack.callback(os.close, pidfd)
+        for entry in stack.enter_context(os.scandir(f"/proc/{mark.pid}/fd")):
+            try:
+                if (name := os.readlink(entry)) in unsent:
+                    unsent.remove(name)
+                    _uncork(pidfd_getfd(pidfd, int(entry.name)))
+            except PermissionError:
+                raise
+            except OSError:  # the process has closed the socket just now
+                continue
+
+
+def _uncork(descriptor: int) -> None:
+    """Remove a cork that the socket does not have, which only makes it send. Close the copy."""
+    with ExitStack() as stack:
+        stack.callback(os.close, descriptor)
+        stack.callback((copy := socket.socket(fileno=descriptor)).detach)
+        if not copy.getsockopt(socket.IPPROTO_TCP, socket.TCP_CORK):
+            copy.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
 
 
 def mounted_by_containers() -> set[str]:

@@ -24,6 +24,12 @@ log = logging.getLogger(__name__)
 ROUND_S, HURRY_S = 1.0, 0.1
 """The longest and the shortest time between two rounds. They get shorter as a deadline nears."""
 
+HELD_MS = 3_000
+"""How long a hold lasts unless a later round renews it."""
+
+RELEASE_MS = 1_000
+"""How long after the end of its cause a hold may still be felt."""
+
 
 def leased_of(record: TaskRecord, renewed_ms: int) -> Leased | None:
     """Return what the fence must know of a task whose lease began at `renewed_ms`.
@@ -94,6 +100,8 @@ class Renewals:
         """Until this is true, a task of an earlier process may run although it has no record."""
         self._is_due, self._turn = asyncio.Event(), asyncio.Lock()
         self._pause_s, self._failure = ROUND_S, ""
+        self._held_ms: dict[str, float] = {}
+        """When the last hold of each volume group ended; infinite while it lasts."""
 
     def look(self, record: TaskRecord) -> None:
         """Note a changed record of a task."""
@@ -101,6 +109,17 @@ class Renewals:
             self._known.add(record.task_id)
         if record.task_id in self._known:
             self._is_due.set()
+
+    def hold_traffic(self, group_id: str, is_held: bool) -> None:
+        """Note whether the tasks of a volume group may send nothing for now."""
+        if is_held != (self._held_ms.get(group_id) == math.inf):
+            self._held_ms[group_id] = math.inf if is_held else self._boot_ms()
+            self._is_due.set()
+
+    def was_held(self, record: TaskRecord, within_s: float) -> bool:
+        """Return whether the task's traffic was held at some time in the last `within_s`."""
+        ended_ms = self._held_ms.get(_group_of(record), -math.inf)
+        return ended_ms + RELEASE_MS + 1_000 * within_s > self._boot_ms()
 
     def is_cut(self, record: TaskRecord) -> bool:
         """Return whether the fence has cut the task off."""
@@ -127,9 +146,8 @@ class Renewals:
         """Return the running tasks with their present deadlines, by their volume group or ""."""
         found: dict[str, list[Leased]] = {}
         for record in filter(None, map(self._records.get, sorted(self._known))):
-            group_id = record.assignment.volume_group if record.assignment else ""
             if record.is_wanted and (task := leased_of(record, self._renewed_ms(record))):
-                found.setdefault(group_id, []).append(
+                found.setdefault(_group_of(record), []).append(
                     evolve(task, can_be_cut=not self._obstacle(record))
                 )
         return found
@@ -164,7 +182,7 @@ class Renewals:
                 released -= self._inherited
             self._pause_s = _pause_s(task.until_ms - self._boot_ms() for task in tasks)
             try:
-                obstacles |= await self._fence.hold(tasks, sorted(released))
+                obstacles |= await self._fence.hold(self._with_holds(tasks), sorted(released))
             except OSError as error:
                 if not self._failure:
                     log.warning("%s", error)
@@ -177,6 +195,20 @@ class Renewals:
             for record in records:
                 self._tell(record.task_id, obstacles[record.task_id])
             return not self._failure
+
+    def _with_holds(self, tasks: list[Leased]) -> list[Leased]:
+        """Return the tasks, with a renewed hold for those of the held volume groups."""
+        groups = {task.task_id: _group_of(self._records[task.task_id]) for task in tasks}
+        held = {key: list[str]() for key, end_ms in self._held_ms.items() if end_ms == math.inf}
+        for task in (task for task in tasks if groups[task.task_id] in held):
+            held[groups[task.task_id]] += task.addresses
+        until_ms = self._boot_ms() + HELD_MS
+        return [
+            evolve(task, held_until_ms=until_ms, companions=tuple(held[group_id]))
+            if (group_id := groups[task.task_id]) in held
+            else task
+            for task in tasks
+        ]
 
     def _obstacle(self, record: TaskRecord) -> str:
         return self._fence.obstacle(record.assignment.spec) if record.assignment else ""
@@ -191,6 +223,10 @@ class Renewals:
                 self._nudge(task_id)
             elif obstacle and record.runs:
                 self._warn(record, f"`stop_after` ends it, but cannot cut its traffic: {obstacle}")
+
+
+def _group_of(record: TaskRecord) -> str:
+    return record.assignment.volume_group if record.assignment else ""
 
 
 def _is_over(record: TaskRecord) -> bool:

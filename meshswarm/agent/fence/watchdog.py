@@ -12,6 +12,7 @@ import select
 import signal
 import socket
 import sys
+import threading
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -61,6 +62,8 @@ class Order:
     addresses: Sequence[str] = ()
     permit: str = ""
     """The link without which the engine refuses to start the container (`start_permits`)."""
+    held_until_ms: int = 0
+    companions: Sequence[str] = ()
 
 
 @define(kw_only=True)
@@ -212,6 +215,17 @@ class Watched:
                 self.start_fence.remove()
                 return
 
+    def follow_hold(self) -> bool:
+        """Hold or release the task's traffic, and return whether it was released just now."""
+        order = self.order
+        if self.fence is None or self.is_cut:
+            return False
+        try:
+            return self.fence.hold(order.held_until_ms, order.companions)
+        except OSError as error:
+            log.warning("task=%s: cannot hold or release its traffic: %s", self.marker.name, error)
+            return False
+
     def _cut(self) -> None:
         self.is_cut, self.look_at_ms = True, min(self.look_at_ms, self.until_ms + ENDING_MS)
         self.renew()
@@ -280,6 +294,9 @@ class Watchdog:
             task.renew()
             is_past = task.is_cut or task.until_ms <= now_ms
             times += [task.look_at_ms] if is_past else [task.look_at_ms, task.until_ms]
+        # Holds come last, and the push has a thread, so that no deadline waits for them.
+        if released := {task.order.container for task in self.tasks.values() if task.follow_hold()}:
+            threading.Thread(target=processes.push_connections, args=(released,)).start()
         return max(1, min(times) - boot_ms())
 
     def answer(self, request: dict[str, Any]) -> dict[str, Any]:

@@ -57,6 +57,8 @@ class ProbeRunner:
     ) -> None:
         self._runtimes = runtimes
         self._say = say
+        self.was_held: Callable[[TaskRecord, float], bool] = lambda record, within_s: False
+        """Returns whether the node has held back a task's traffic within the last seconds."""
         self._probings: dict[TaskId, _Probing] = {}
         self._connections = asyncio.Semaphore(MAX_CONNECTIONS)
         self._commands = asyncio.Semaphore(MAX_COMMANDS)
@@ -132,8 +134,10 @@ class ProbeRunner:
         state = probes.first(now_s(), probing.probed.of(kind).health)
         while kind is not ProbeKind.STARTUP or state.health is not Health.HEALTHY:
             await asyncio.sleep(max(0.0, probes.due_s(probe, state) - now_s()))
+            began_s = now_s()
             found = await self._found(probing.record, kind, probe)
-            if found is None:
+            is_excused = self.was_held(probing.record, now_s() - began_s)
+            if found is None or (is_excused and not found.is_well):
                 await asyncio.sleep(probe.interval_s)
                 continue
             state = probes.after_check(

@@ -8,7 +8,7 @@ from attrs import evolve
 from meshswarm.agent import plan
 from meshswarm.agent.carry_out import StepRunner
 from meshswarm.agent.fence.interface import Leased
-from meshswarm.agent.fence.renewals import Renewals, leased_of
+from meshswarm.agent.fence.renewals import HELD_MS, RELEASE_MS, Renewals, leased_of
 from meshswarm.agent.lease import CUT_MS
 from meshswarm.agent.runtimes.interface import Board, RuntimeFailure
 from meshswarm.agent.task_record import Exit, Failure, HeldState, Report, Start, Stop, TaskRecord
@@ -50,10 +50,11 @@ class Notes:
         self.warnings: list[str] = []
         self.nudged: list[TaskId] = []
         self.why_not, self.is_broken, self.saves = "", False, 0
+        self.now_ms = 0
         self.renewals = Renewals(
             self,
             self.records,
-            lambda: 0,
+            lambda: self.now_ms,
             lambda record: 1_000,
             lambda record, warning: self.warnings.append(warning),
             self.nudged.append,
@@ -112,6 +113,29 @@ def test_a_task_of_a_volume_group_that_writes_to_shared_storage_is_killed_at_its
     task = leased_of(running(volume_group, evolve(LEASED, mounts=(mount,))), 0)
     assert task is not None
     assert grace_s == task.grace_s
+
+
+async def test_a_hold_is_renewed_while_its_cause_lasts_and_moves_no_deadline():
+    record = running("s")
+    task = evolve(record.assignment.task, addresses={"net": "10.0.0.7"})
+    notes = Notes(record := evolve(record, assignment=evolve(record.assignment, task=task)))
+    notes.renewals.hold_traffic("other", True)
+    await notes.after(record)
+    free = notes.held[T1]
+    assert (0, False) == (free.held_until_ms, notes.renewals.was_held(record, 60))
+
+    notes.renewals.hold_traffic("s", True)
+    for notes.now_ms in (0, 1_000):
+        await notes.after(record)
+        until_ms = notes.now_ms + HELD_MS
+        assert evolve(free, held_until_ms=until_ms, companions=("10.0.0.7",)) == notes.held[T1]
+    assert {"s": [free]} == notes.renewals.of_volume_groups(), "a deputy could never end a hold"
+
+    notes.renewals.hold_traffic("s", False)
+    await notes.after(record)
+    assert free == notes.held[T1]
+    notes.now_ms += RELEASE_MS + 2_000
+    assert [False, True] == [notes.renewals.was_held(record, within_s) for within_s in (2, 3)]
 
 
 def test_a_container_is_named_from_the_moment_when_its_start_may_be_under_way() -> None:

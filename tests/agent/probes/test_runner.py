@@ -137,6 +137,20 @@ async def test_what_stops_living_is_stopped_and_reported_as_failed(tmp_path: Pat
         assert T1 in rig.supervisor.records
 
 
+async def test_checks_that_fail_while_the_node_holds_the_traffic_do_not_count(tmp_path):
+    probes, excused = Probes(liveness=_file_exists(tmp_path / "no", failure_threshold=1)), []
+
+    def was_held(record, within_s):
+        excused.append(within_s)
+        return len(excused) <= 3
+
+    async with running(tmp_path / "agent") as rig:
+        rig.prober.was_held = was_held
+        rig.supervisor.assign(full(assignment(runs=spec("sleep", "60", probes=probes))))
+        await rig.until(lambda: rig.said and rig.said[-1].state.is_terminal)
+    assert (Reason.UNHEALTHY, True) == (rig.said[-1].reason, len(excused) > 3)
+
+
 async def test_a_process_is_asked_at_its_own_port(tmp_path: Path) -> None:
     server = "import http.server as h; h.test(h.SimpleHTTPRequestHandler, port=0, bind='127.0.0.1')"
     command = (sys.executable, "-u", "-c", server)

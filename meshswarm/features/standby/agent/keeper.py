@@ -157,9 +157,15 @@ class GroupKeeper:
         agent, me, boot_ms = self._agent, self._me, self._boot_ms
         primaries = self._mirrored = MirrorPrimaries(me, mirrors, self.rows, boot_ms, self._propose)
         primaries.is_cut_off = agent.traffic.is_cut_off if agent.traffic else None
-        mirrors.on_change = self._nudge
+        mirrors.on_change = partial(self._note_mirror, mirrors)
         copies = MirrorCopies(me, mirrors, self._promises, boot_ms, self._why_unfit)
         return _Parts(mirrors, primaries, copies)
+
+    def _note_mirror(self, mirrors: Mirrors, group_id: str) -> None:
+        if (renewals := self._agent.supervisor.renewals) is not None:
+            report = mirrors.report(group_id)
+            renewals.hold_traffic(group_id, report is not None and report.mirror.holds_traffic)
+        self._nudge(group_id)
 
     def _for_streams(self, servers: Servers) -> _Parts:
         agent, me = self._agent, self._me
