@@ -1,9 +1,7 @@
 """PostgreSQL with a standby loses its hosts, while clients record each confirmed write."""
 
 import itertools
-import logging
 import os
-import shutil
 import signal
 import subprocess
 import time
@@ -13,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.model.standby import LEASE_S, CopyState, TakeoverKind
+from meshswarm.agent.network.netserver.directory import Directory
+from meshswarm.model.standby import SHORT_LEASE_S, TakeoverKind
 from tests.support.dev import eventually
 from tests.support.seeds import sampled
 from tools.rig import postgres
@@ -22,24 +21,6 @@ from tools.rig.postgres import Write, Writer
 
 pytestmark = pytest.mark.engines
 
-log = logging.getLogger(__name__)
-
-BTRFS = """#!/bin/sh
-faults=$(dirname "$0")
-if [ "$2" = send ] && [ -e "$faults/stall" ]; then
-    REAL "$@" | { head -c 4000; : > "$faults/struck"
-        while [ -e "$faults/stall" ]; do sleep 0.1; done; cat; }
-elif [ "$2" = send ] && [ -e "$faults/garble" ]; then
-    REAL "$@" | { head -c 4000; head -c 64 | tr '\\0-\\377' '\\1-\\377\\0'; cat; }
-elif [ "$2" = send ] && [ -e "$faults/shorten" ]; then
-    REAL "$@" | head -c -10
-else
-    exec REAL "$@"
-fi
-"""
-"""Spoils the streams of `btrfs send` while a file beside it says so. The last ten bytes of a
-stream are its end command."""
-
 SYSTEMCTL = '#!/bin/sh\n[ -e "$(dirname "$0")/shutdown" ] && echo stopping || echo running\n'
 
 
@@ -47,10 +28,8 @@ SYSTEMCTL = '#!/bin/sh\n[ -e "$(dirname "$0")/shutdown" ] && echo stopping || ec
 def faults(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the folder that is first on the nodes' PATH."""
     folder = tmp_path_factory.mktemp("bin")
-    btrfs = BTRFS.replace("REAL", str(shutil.which("btrfs")))
-    for name, text in {"btrfs": btrfs, "systemctl": SYSTEMCTL}.items():
-        (folder / name).write_text(text)
-        (folder / name).chmod(0o755)
+    (folder / "systemctl").write_text(SYSTEMCTL)
+    (folder / "systemctl").chmod(0o755)
     return folder
 
 
@@ -108,19 +87,17 @@ def missing(db: Database, *writers: Writer) -> list[list[Write]]:
     return lost
 
 
-def stated_loss_s(db: Database) -> float:
-    switch = db.row().last_switch
-    assert switch is not None
-    assert (TakeoverKind.LOST, True) == (switch.kind, switch.lost_ms is not None)
-    return switch.lost_ms / 1_000
+def mirror_pid(db: Database, host: str) -> int:
+    return Directory(db.hosts.folder / f"{host}.data/agent", "mirror").noted()[0].pid
 
 
-def check_loss(lost: list[Write], safe: Write, allowed_s: float) -> None:
-    """Check that the lost writes came after one that was copied, and within the stated time."""
-    span_s = lost[-1].sent_s - lost[0].confirmed_s if lost else 0
-    log.info("lost=%d writes in %.1fs allowed=%.1fs", len(lost), span_s, allowed_s)
-    assert [] == [write for write in lost if write.number <= safe.number]
-    assert span_s <= allowed_s
+@contextmanager
+def frozen_mirror(db: Database, host: str) -> Iterator[None]:
+    os.kill(pid := mirror_pid(db, host), signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
 
 
 def runs_on(db: Database) -> list[str]:
@@ -144,24 +121,18 @@ def retained_rows(db: Database, host: str, folder: Path) -> set[int]:
 @pytest.mark.parametrize("turns", sampled([1, 3]))
 def test_the_standby_takes_over_after_a_power_cut(db: Database, turns: int) -> None:
     """In every other turn, the host that loses its power also leads the cluster."""
-    limits: list[tuple[Write, float]] = []
     with db.writer(*NAMES).writing() as writer:
         for turn in range(turns):
             db.power_on()
             primary, standby, third = db.protected()
             db.elect(third if turn % 2 else primary)
-            safe = db.copied(more_writes(writer))
+            last = db.copied(more_writes(writer))
             db.cut_power(primary)
-            next_server(writer, safe)
+            next_server(writer, last)
             more_writes(writer)
-            limits.append((safe, stated_loss_s(db)))
-    *lost, later = missing(db, writer)
-    for gone, (safe, stated_s) in zip(lost, limits, strict=True):
-        check_loss(gone, safe, stated_s)
-    assert ([], [standby]) == (later, runs_on(db))
-    assert f"{standby} has taken {VOLUME} over from {primary}, with a loss" in db.cli.run(
-        "events", "--since", "10m"
-    )
+    assert ([[]] * (turns + 1), [standby]) == (missing(db, writer), runs_on(db))
+    said = f"{standby} has taken {VOLUME} over from {primary}, without loss"
+    assert said in db.cli.run("events", "--since", "10m")
 
 
 def test_a_power_cut_of_the_standby_does_not_disturb_the_primary(db: Database) -> None:
@@ -170,14 +141,14 @@ def test_a_power_cut_of_the_standby_does_not_disturb_the_primary(db: Database) -
     with db.writer(primary).writing() as writer:
         more_writes(writer)
         db.cut_power(standby)
-        watch_for(1.5 * LEASE_S)
+        watch_for(1.5 * SHORT_LEASE_S)
         more_writes(writer)
         db.power_on()
         db.copied(more_writes(writer))
     assert [[]] == missing(db, writer)
 
 
-@pytest.mark.parametrize("dark_s", sampled([0.7 * LEASE_S, 0]))
+@pytest.mark.parametrize("dark_s", sampled([SHORT_LEASE_S - 2, 0]))
 def test_a_host_that_boots_again_at_once_races_its_standby(db: Database, dark_s: float) -> None:
     primary, _, third = db.protected()
     with db.writer(third).writing() as writer:
@@ -188,19 +159,40 @@ def test_a_host_that_boots_again_at_once_races_its_standby(db: Database, dark_s:
         next_server(writer, safe)
         holder, _, _ = db.protected()
         db.copied(more_writes(writer))
-    lost, later = missing(db, writer)
-    if lost or holder != primary:
-        check_loss(lost, safe, stated_loss_s(db))
-    assert ([], [holder]) == (later, runs_on(db))
+    assert ([[], []], [holder]) == (missing(db, writer), runs_on(db))
+
+
+def test_a_copy_that_is_not_synchronous_waits_for_a_person_who_can_undo_that(
+    db: Database, tmp_path: Path
+) -> None:
+    primary, standby, third = db.protected()
+    with db.writer(third).writing() as writer:
+        more_writes(writer)
+        with frozen_mirror(db, standby):
+            eventually(lambda: not db.row().synchronous)
+            alone = more_writes(writer)
+            db.cut_power(primary)
+        eventually(lambda: any(copy.offer for copy in db.row().standbys))
+        watch_for(2)
+        assert [] == runs_on(db)
+        db.cli.run("volume", "takeover", VOLUME, "--yes")
+        later = next_server(writer, alone)
+    lost, none = missing(db, writer)
+    assert (True, []) == (alone in lost, none)
+
+    db.power_on()
+    eventually(lambda: db.row().last_switch.is_measured)
+    db.cli.run("volume", "takeover", VOLUME, "--back", "--yes")
+    assert (True, [primary]) == (alone.number in db.rows(), runs_on(db))
+    db.protected()
+    assert later.number in retained_rows(db, standby, tmp_path)
 
 
 # --- a primary that lives on ----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("cut", ["all", "inbound", "tcp"])
-def test_two_sides_of_a_partition_never_confirm_at_once(
-    db: Database, cut: str, tmp_path: Path
-) -> None:
+def test_two_sides_of_a_partition_never_confirm_at_once(db: Database, cut: str) -> None:
     def filter_links(verb: str) -> None:
         """Unlike `Rig.drop`, this comes before the rule with which a node admits the overlay."""
         for source, target in itertools.permutations(NAMES, 2):
@@ -214,18 +206,13 @@ def test_two_sides_of_a_partition_never_confirm_at_once(
         safe = db.copied(more_writes(outside))
         filter_links("-A")
         try:
-            alone = more_writes(inside, 5)
             next_server(outside, safe)
             more_writes(outside)
         finally:
             filter_links("-D")
         next_server(inside, safe)
-    lost, later = missing(db, inside, outside)
-    check_loss(lost, safe, stated_loss_s(db))
-    assert alone in lost
     db.protected()
-    assert ([], [standby]) == (later, runs_on(db))
-    assert {write.number for write in lost} <= retained_rows(db, primary, tmp_path)
+    assert ([[], []], [standby]) == (missing(db, inside, outside), runs_on(db))
 
 
 def test_the_task_of_a_frozen_agent_is_cut_off_before_the_takeover(db: Database) -> None:
@@ -235,13 +222,12 @@ def test_the_task_of_a_frozen_agent_is_cut_off_before_the_takeover(db: Database)
         db.hosts.signal_node(primary, signal.SIGSTOP)
         try:
             next_server(outside, safe)
-            eventually(lambda: [standby] == runs_on(db))
+            more_writes(outside)
         finally:
             db.hosts.signal_node(primary, signal.SIGCONT)
         next_server(inside, safe)
-    lost, later = missing(db, inside, outside)
-    check_loss(lost, safe, stated_loss_s(db))
-    assert ([], [standby]) == (later, runs_on(db))
+    eventually(lambda: [standby] == runs_on(db))
+    assert [[], []] == missing(db, inside, outside)
 
 
 @pytest.mark.parametrize("event", sampled(["blip", "kill", "restart", "election"]))
@@ -254,26 +240,40 @@ def test_a_short_absence_causes_no_takeover(db: Database, event: str) -> None:
             db.elect(third)
         elif event == "blip":
             db.hosts.rig.unplug(primary)
-            watch_for(LEASE_S / 2)
+            watch_for(SHORT_LEASE_S / 3)
             db.hosts.rig.plug(primary)
         else:
             (db.hosts.stop_node if event == "restart" else db.hosts.kill_node)(primary)
             db.hosts.start_node_at_once(primary)
-        watch_for(1.5 * LEASE_S)
+        watch_for(1.5 * SHORT_LEASE_S)
         db.copied(more_writes(writer))
     assert ([[]], [primary]) == (missing(db, writer), runs_on(db))
 
 
-def test_a_copy_goes_through_the_third_node_while_its_link_is_cut(db: Database) -> None:
+def test_commits_go_on_while_the_link_to_the_standby_is_cut(db: Database) -> None:
     rig, (primary, standby, third) = db.hosts.rig, db.protected()
     db.elect(third)
-    with db.writer(third).writing() as writer, ExitStack() as cuts:
-        for path in ((primary, standby), (standby, primary)):
-            rig.drop(*path)
-            cuts.callback(rig.let_pass, *path)
+    with db.writer(third).writing() as writer:
+        more_writes(writer)
+        with ExitStack() as cuts:
+            for source, target in ((primary, standby), (standby, primary)):
+                rule = ("PREROUTING", "-s", rig.address(source), "-j", "DROP")
+                rig.run(target, "iptables", "-w", "-t", "raw", "-A", *rule)
+                cuts.callback(rig.run, target, "iptables", "-w", "-t", "raw", "-D", *rule)
+            eventually(lambda: not db.row().synchronous)
+            more_writes(writer)
         db.copied(more_writes(writer))
-        assert (primary, standby, third) == db.protected()
-    assert [[]] == missing(db, writer)
+    assert ([[]], [primary]) == (missing(db, writer), runs_on(db))
+
+
+def test_the_tasks_restart_on_a_new_mount_after_a_kill_of_the_mirror_process(db: Database) -> None:
+    primary, _, third = db.protected()
+    with db.writer(third).writing() as writer:
+        last = more_writes(writer)
+        os.kill(mirror_pid(db, primary), signal.SIGKILL)
+        next_server(writer, last)
+        db.copied(more_writes(writer))
+    assert ([[], []], [primary]) == (missing(db, writer), runs_on(db))
 
 
 def test_the_last_node_says_what_it_has_stopped_without_a_majority(db: Database) -> None:
@@ -286,55 +286,6 @@ def test_the_last_node_says_what_it_has_stopped_without_a_majority(db: Database)
     finally:
         for name in others:
             db.hosts.start_node_at_once(name)
-
-
-# --- streams that break ---------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize("last", sampled(["stall", "garble", "shorten"]))
-def test_a_broken_stream_never_becomes_a_copy(db: Database, faults: Path, last: str) -> None:
-    """Copying goes on after each kind of fault. The power goes during the `last` one.
-
-    The way back to the old primary then finds the writes that were not sent.
-    """
-
-    @contextmanager
-    def broken(kind: str) -> Iterator[None]:
-        (struck := faults / "struck").unlink(missing_ok=True)
-        with fault(faults, kind):
-            eventually(struck.exists if kind == "stall" else is_refused)
-            yield
-
-    def is_refused() -> bool:
-        return bool(db.row().standbys[0].obstacle)
-
-    primary, standby, third = db.protected()
-    with db.writer(third).writing() as writer:
-        db.copied(more_writes(writer))
-        for kind, victim in ("stall", standby), ("stall", primary), ("garble", ""), ("shorten", ""):
-            with broken(kind):
-                if victim:
-                    db.hosts.kill_node(victim)
-            if victim:
-                db.hosts.start_node_at_once(victim)
-            safe = db.copied(more_writes(writer, 1))
-            eventually(lambda: [(CopyState.WHOLE, "")] == states(db))
-        with broken(last):
-            unsent = more_writes(writer)
-            db.cut_power(primary)
-        next_server(writer, safe)
-    lost, later = missing(db, writer)
-    check_loss(lost, safe, stated_loss_s(db))
-    assert (True, []) == (unsent in lost, later)
-
-    db.power_on()
-    eventually(lambda: db.row().last_switch.is_measured)
-    db.cli.run("volume", "takeover", VOLUME, "--back", "--yes")
-    assert (True, [primary]) == (unsent.number in db.rows(), runs_on(db))
-
-
-def states(db: Database) -> list[tuple[CopyState, str]]:
-    return [(standby.state, standby.obstacle) for standby in db.row().standbys]
 
 
 # --- planned moves, and the way back --------------------------------------------------------------
@@ -368,7 +319,6 @@ def test_a_snapshot_is_a_way_back_also_after_a_takeover(db: Database, tmp_path: 
         before = more_writes(writer)
         db.cli.run("volume", "snapshot", "create", VOLUME, "-m", "before the import")
         after = db.copied(more_writes(writer))
-        db.copied(more_writes(writer))  # by now, the first round has sent the snapshot too
         db.cut_power(primary)
         latest = next_server(writer, before)
     (snapshot,) = db.cli.rows("volume", "snapshot", "ls", VOLUME)

@@ -42,18 +42,19 @@ services:
       - sh
       - -c
       - while sleep 0.05; do read now _ < /proc/uptime; echo $$now > /files/$$now;
-        echo $$now | nc -w 1 db 7; done
+        sync /files/$$now; echo $$now | nc -w 1 db 7 | grep -q stored &&
+        echo $$now >> /files/confirmed; done
     volumes: [files:/files]
     depends_on: [db]
   db:
     image: {IMAGE}
-    command: nc -ll -p 7 -e sh -c 'head -n 1 >> /rows/table'
+    command: nc -ll -p 7 -e sh -c 'head -n 1 >> /rows/table; sync /rows/table; echo stored'
     volumes: [rows:/rows]
 volumes:
   files:
   rows:
 """
-"""Uploads a file, and then records it in a row. Both hold the time of the upload."""
+"""Uploads a file, and then records it in a row. Both are synced, and hold the upload's time."""
 
 BUSY_S = 10
 """How much longer than its verdict a takeover may take on a machine that runs other tests."""
@@ -330,13 +331,13 @@ def test_one_line_brings_an_app_back_from_a_power_cut_as_its_verdict_says(scene:
     cli.deploy(APP, name="app")
     eventually(lambda: len(rows()) > 50 and verdict().outage_s is not None)
     (db,), promised = hosts.running("app_db"), verdict()
-    cut_s = time.clock_gettime(time.CLOCK_BOOTTIME)
     hosts.crash(db.host)
     off_s = time.clock_gettime(time.CLOCK_BOOTTIME)
 
     eventually(lambda: any(float(row) > off_s for row in rows()))
     found = rows()
-    assert set(found) <= set(shell("app_web", "cat /files/*"))
+    assert set(found) <= set(shell("app_web", "cat /files/[0-9]*"))
+    confirmed = set(shell("app_web", "cat /files/confirmed"))
+    assert (True, 0) == (confirmed <= set(rows()), promised.loss_s)
     times_s = list(map(float, found))
-    assert cut_s - max(time_s for time_s in times_s if time_s < off_s) <= promised.loss_s
     assert min(time_s for time_s in times_s if time_s > off_s) - off_s <= promised.outage_s + BUSY_S
