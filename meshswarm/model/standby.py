@@ -464,8 +464,10 @@ class VolumeGroup:
 
     def state_in_words(self, standby: Standby) -> str:
         """Return the state of a copy as people read it."""
-        in_sync = "synchronous" if self.policy.streams else "in sync"
-        return in_sync if standby.state is CopyState.WHOLE else standby.state.value
+        lacks_space = self.mirror and standby.obstacle and standby.node_id in self.synchronous
+        if standby.state is CopyState.WHOLE or lacks_space:
+            return "synchronous" if self.policy.streams else "in sync"
+        return "catching up" if self.mirror else standby.state.value
 
     def concerns(self, node_id: NodeId) -> bool:
         """Return whether the node has work with this volume group."""

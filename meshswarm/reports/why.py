@@ -52,8 +52,9 @@ from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.folding import causes_of, folded
 from meshswarm.reports.problems.listing import problems_in, problems_of
 from meshswarm.reports.problems.problem import Problem
+from meshswarm.reports.problems.standby import past_takeovers
 from meshswarm.store.lookups.backups import RESUME, is_held
-from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
+from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups, volume_groups_of
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.vitals import about_image
 from meshswarm.store.lookups.volume_transfers import name_of
@@ -148,6 +149,7 @@ def why(
         summary.sort(key=lambda line: rollout.rejection not in line)
     urgent = [x for x in told if (x.is_trouble and x.cause not in drawn) or x.is_loss]
     others = [problem for problem in told if problem not in urgent]
+    others += past_takeovers(view, volume_groups_of(view, service.spec.name), now_ms)
     state = _amid_preemptions(view, service, now_ms) if shown else PassState(view, now_ms)
     return WhyReport(
         service=service.spec.name,

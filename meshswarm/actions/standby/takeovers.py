@@ -23,7 +23,15 @@ from meshswarm.formats.wording import listed, seconds
 from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import whole_of
 from meshswarm.model.node import Node, NodeState
-from meshswarm.model.standby import CopyState, Offer, Takeover, TakeoverKind, VolumeGroup
+from meshswarm.model.standby import (
+    Copying,
+    CopyState,
+    Offer,
+    PoolFacts,
+    Takeover,
+    TakeoverKind,
+    VolumeGroup,
+)
 from meshswarm.model.standby_messages import (
     LIST_RETAINED,
     READ_RETAINED,
@@ -108,7 +116,8 @@ def switched(row: VolumeGroup) -> Step:
     def step(view: View, now: VolumeGroup) -> str:
         if now.epoch > row.epoch:
             last = now.last_switch
-            is_safe = row.is_lost or (row.policy.streams and last and last.lost_ms == 0)
+            is_exact = row.copying is not Copying.SNAPSHOTS
+            is_safe = row.is_lost or (is_exact and last and last.lost_ms == 0)
             if last and last.kind is TakeoverKind.LOST and not is_safe:
                 said = switch_in_words(view, now, last)
                 raise MeshswarmError(f"the last writes could not be sent: {said}")
@@ -197,6 +206,8 @@ def _check_move(view: View, row: VolumeGroup, target: Node, *, force: bool) -> N
         raise Conflict(f"{cannot}: {name_of(view, row.primary)} is down, and {way}")
     if row.primary in view.nodes and gives_no_snapshot(view.nodes[row.primary], row):
         hint = f"meshswarm volume takeover {row.main_volume}"
+        if row.mirror is not None:
+            raise Conflict(f"{cannot} in the usual way: its pool has failed", hint=hint)
         raise Conflict(f"{cannot} without loss: its pool can take no last snapshot", hint=hint)
     if target.id == row.primary:
         hint = f"meshswarm volume move {row.main_volume} --cancel"
@@ -210,6 +221,8 @@ def _check_move(view: View, row: VolumeGroup, target: Node, *, force: bool) -> N
 def _check_target(view: View, row: VolumeGroup, target: Node, cannot: str, *, force: bool) -> None:
     if against := why_unfit(target, members_of(view, row)):
         raise Conflict(f"{cannot}: {against}")
+    if not row.policy.streams and not can_own(view, row)(target):
+        raise Conflict(f"{cannot}: {_why_no_copy(row, target)}", hint="meshswarm help standby")
     if against := why_cannot_start(view, row, target.id):
         raise Conflict(f"{cannot}: {against}", hint=f"{target.name} checks again within a minute")
     if lack := lack_of_capacity(view, row, target.id):
@@ -226,6 +239,18 @@ def _check_target(view: View, row: VolumeGroup, target: Node, cannot: str, *, fo
             f"the unnamed volumes of {listed(unnamed)} cannot move",
             hint="with --force their data is deleted, and the tasks start with new ones",
         )
+
+
+def _why_no_copy(row: VolumeGroup, node: Node) -> str:
+    """Return why a node that could run the services can get no copy of this group."""
+    pool = node.description.volume_pool or PoolFacts()
+    if row.mirror is None:
+        return f"it is copied by snapshots, which {node.name} cannot keep: {pool.obstacle}"
+    if pool.mirror_obstacle == "":
+        return f"the overlay does not connect {node.name} with its primary"
+    return (
+        f"{node.name} cannot mirror, since {pool.mirror_obstacle or 'it runs an earlier release'}"
+    )
 
 
 def _check_streaming(view: View, row: VolumeGroup, target: Node, cannot: str) -> None:
@@ -273,6 +298,8 @@ async def plan_takeover(client: Client, volume: str) -> PlannedTakeover:
     kept = (
         f"{primary} no longer has them" if row.is_gone else f"if {primary} returns, it retains them"
     )
+    if row.mirror is not None and node_id in row.synchronous and not row.may_have_other_writer:
+        kept = "it is in sync"
     if lack := lack_of_capacity(view, row, node_id):
         kept += f"; {lack}, so the tasks wait for capacity"
     if against := why_cannot_start(view, row, node_id):
@@ -300,12 +327,10 @@ async def _best_copy(client: Client, view: View, row: VolumeGroup) -> tuple[Node
     if not copies:
         way = prospect_of(view, row)
         raise Conflict(f"no standby is ready to take {row.title} over yet", details=[str(way)])
-    after_ms, node_id = max(copies)
-    if row.stream.sync in {node_id for _, node_id in copies}:
-        node_id = row.stream.sync
-    if not row.policy.streams:
+    after_ms, node_id = max(copies, key=lambda copy: (copy[1] in row.synchronous, copy))
+    if row.copying is Copying.SNAPSHOTS:
         return node_id, writes_in_words(None, after_ms)
-    is_sync = node_id == row.stream.sync and not row.may_have_other_writer
+    is_sync = node_id in row.synchronous and not row.may_have_other_writer
     return node_id, lack_of(view, row, Offer(snapshot="", lacks_ms=0 if is_sync else None))
 
 
@@ -333,6 +358,8 @@ def _no_failback(view: View, row: VolumeGroup) -> Conflict:
     last = next((switch for switch in row.history[::-1] if switch.kind is TakeoverKind.LOST), None)
     if last is None:
         return Conflict(f"{cannot}: no node was lost with it", hint=hint)
+    if row.mirror is not None and last.lost_ms == 0 and not row.failback_epoch:
+        return Conflict(f"{cannot}: the last one lost nothing, so no data was retained", hint=hint)
     if not row.failback_epoch and not (row.is_lost and not can_start_groups(view, last.source)):
         why = "since the last one, the service has worked for two minutes, or its data has changed"
         return Conflict(f"{cannot}: {why}", hint=hint)

@@ -17,7 +17,7 @@ from meshswarm.model.standby import Standby, VolumeGroup
 from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
 from meshswarm.model.volume import FILES_VOLUME, HeldVolumes
-from meshswarm.reports.explain.standby import copies_in_lines
+from meshswarm.reports.explain.standby import copies_in_lines, recent_failover
 from meshswarm.reports.problems.standby import under_way
 from meshswarm.reports.wording import instant, node_name
 from meshswarm.store.lookups.disks import Needs, claims, engine_name, tasks_with
@@ -184,7 +184,9 @@ class ClusterVolumes:
             return ""
         said = "; ".join(copies_in_lines(self._view, found, self._statuses))
         if found.takeover is None:  # a narrow terminal shows the cell without its heading
-            return f"standby on {said}" if found.standbys else said
+            said = f"standby on {said}" if found.standbys else said
+            last = recent_failover(found, self._view.clock_ms)
+            return f"{said}; taken over from {last.source_name} without loss" if last else said
         now = under_way(self._view, found, found.takeover)
         return f"takeover waits: {now}" if now.alert else f"takeover under way; {said}"
 

@@ -34,7 +34,7 @@ def ls(
     """List the volumes of all nodes, with their services and sizes.
 
     Volumes that no service uses now are listed too, until `volume rm` or `volume prune --all`.
-    Volumes with a standby show the node, the state and the lag of each copy.
+    Volumes with a standby show the node and the state of each copy.
 
     Example: `meshswarm volume ls --filter node=n1`
     """

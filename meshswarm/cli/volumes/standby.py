@@ -53,11 +53,11 @@ def takeover(
         ),
     ] = False,
 ) -> None:
-    """Let a standby take over although its copy is old.
+    """Let a standby take over although its copy is not in sync.
 
-    A standby takes over from a lost or unhealthy node by itself, unless its copy may lack more
-    writes than `max_loss` allows, or its service was removed. This command says how much is
-    lost, and asks.
+    A standby takes over from a lost or unhealthy node by itself, unless its copy may lack
+    writes, beyond what `max_loss` allows, or its service was removed. This command says how much
+    is lost, and asks.
 
     Example: `meshswarm volume takeover shop_data`
     """

@@ -14,6 +14,7 @@ from meshswarm.formats.wording import listed, size, span
 from meshswarm.model.node import NodeState
 from meshswarm.model.standby import (
     LEASE_S,
+    Copying,
     CopyState,
     Offer,
     Standby,
@@ -24,6 +25,7 @@ from meshswarm.model.standby import (
 from meshswarm.model.standby_messages import CopyStatus, Statuses
 from meshswarm.model.task import TaskState
 from meshswarm.reports.problems.problem import MAX_SENTENCE
+from meshswarm.store.handlers.standby.mirrors import has_all_writes
 from meshswarm.store.lookups.standby import (
     copied_ms,
     failback_of,
@@ -47,7 +49,7 @@ def is_deputised(view: View, row: VolumeGroup) -> bool:
     primary, takers = view.nodes.get(row.primary), takers_of(view, row)
     if primary is None or not primary.restart_ms or primary.is_shutting_down or not takers:
         return False
-    if row.stream.sync is not None or row.may_have_other_writer:
+    if row.synchronous or row.may_have_other_writer:
         return False
     is_open = row.takeover is not None and row.is_lost and not row.takeover.is_accepted
     return is_open and not row.is_seized and all(standby.offer is None for standby in takers)
@@ -61,21 +63,25 @@ def if_silent(view: View, row: VolumeGroup) -> str:
         return str(prospect_of(view, row))
     if row.policy.streams and not has_sync(view, row):
         return f"it waits for that node, because no copy of {row.title} that is up is synchronous"
-    if takers := takers_in_words(view, row):
+    if (takers := takers_in_words(view, row)) and (row.max_loss_s or has_sync(view, row)):
         return f"if it stays silent, the standby on {takers} takes over"
     return f"it waits for that node, because no other that is up has a copy of {row.title} in sync"
 
 
 def takers_in_words(view: View, row: VolumeGroup) -> str:
     """Return the nodes that could take the volume group over: `b or c`."""
-    return listed(
-        sorted(name_of(view, standby.node_id) for standby in takers_of(view, row)), " or "
-    )
+    takers = [standby.node_id for standby in takers_of(view, row)]
+    if row.mirror is not None:
+        takers = [node_id for node_id in takers if node_id in row.synchronous] or takers
+    return listed(sorted(name_of(view, node_id) for node_id in takers), " or ")
 
 
 def has_sync(view: View, row: VolumeGroup) -> bool:
-    """Return whether the synchronous copy is among those that could take over."""
-    return any(standby.node_id == row.stream.sync for standby in takers_of(view, row))
+    """Return whether a copy with every synced write is among those that could take over."""
+    takers = [standby.node_id for standby in takers_of(view, row)]
+    if row.mirror is not None:
+        return any(has_all_writes(row, row.mirror, node_id) for node_id in takers)
+    return row.stream.sync in takers
 
 
 def _awaits_database(view: View, row: VolumeGroup) -> bool:
@@ -91,7 +97,7 @@ def copy_state(view: View, row: VolumeGroup, standby: Standby) -> str:
     """Return the words that follow "the copy"."""
     if standby.obstacle:
         return "is stuck"
-    if standby.state is not CopyState.COPYING:
+    if row.mirror or standby.state is not CopyState.COPYING:
         return f"is {row.state_in_words(standby)}"
     if _awaits_database(view, row):
         return "cannot be made until PostgreSQL runs again"
@@ -108,7 +114,6 @@ def copies_in_lines(view: View, row: VolumeGroup, statuses: Statuses) -> list[st
 
 
 def _line(view: View, row: VolumeGroup, standby: Standby, status: CopyStatus | None) -> str:
-    more = "lag unknown"
     if standby.node_id in view.nodes and (
         why_unhealthy := view.nodes[standby.node_id].why_unhealthy
     ):
@@ -117,20 +122,26 @@ def _line(view: View, row: VolumeGroup, standby: Standby, status: CopyStatus | N
         return f"{name_of(view, standby.node_id)} waits until PostgreSQL runs"
     if status is None and is_lost(view, standby.node_id):
         return f"{name_of(view, standby.node_id)} gets no writes, node is down"
-    if status is None:
-        more = "no answer"
-    elif standby.state is CopyState.COPYING:
-        more = f"{size(status.received_bytes)} received"
-    elif status.lag_ms is not None:
-        more = f"lag {span(status.lag_ms)}"
     said = f"{name_of(view, standby.node_id)} {row.state_in_words(standby)}"
-    said += "" if row.policy.streams and more.startswith("lag") else f", {more}"
+    said = ", ".join(filter(None, (said, _progress(row, standby, status))))
     primary = view.nodes.get(row.primary)
-    if primary and primary.state is NodeState.SUSPECT and row.stream.sync and not row.services:
+    if primary and primary.state is NodeState.SUSPECT and row.synchronous and not row.services:
         said += f" when {primary.name} was last heard"
     return ", ".join(
         filter(None, (said, standby.obstacle, why_cannot_start(view, row, standby.node_id)))
     )
+
+
+def _progress(row: VolumeGroup, standby: Standby, status: CopyStatus | None) -> str:
+    """Return how much of a copy has arrived, or else the lag of one that is made by snapshots."""
+    if status is None:
+        return "no answer"
+    is_catching_up = row.mirror and standby.node_id not in row.synchronous and not row.is_lost
+    if standby.state is CopyState.COPYING or is_catching_up:
+        return f"{size(status.received_bytes)} received"
+    if row.copying is not Copying.SNAPSHOTS:
+        return ""
+    return "lag unknown" if status.lag_ms is None else f"lag {span(status.lag_ms)}"
 
 
 # --- co-located volumes that are not one volume group ---------------------------------------------
@@ -185,6 +196,8 @@ def lack_of(view: View, row: VolumeGroup, offer: Offer) -> str:
     sync = row.standby(row.stream.sync)
     if row.may_have_other_writer and sync is not None and sync.offer is offer:
         return "any commits that were made outside the cluster"
+    if row.mirror is not None and offer.lacks_ms == 0:
+        return "only writes that were not synced"
     if row.policy.streams:
         is_sync = offer.lacks_ms == 0
         return (
@@ -240,6 +253,13 @@ def recent_losses(row: VolumeGroup, now_ms: int) -> list[Switch]:
         elif lost_ms_of(switch) != 0 and now_ms < switch.at_ms + LOSS_TOLD_MS:
             found.append(switch)
     return found
+
+
+def recent_failover(row: VolumeGroup, now_ms: int) -> Switch | None:
+    """Return the last switch, if it took over from a lost primary within a day and lost nothing."""
+    last = row.last_switch
+    is_lossless = last is not None and last.kind is TakeoverKind.LOST and lost_ms_of(last) == 0
+    return last if last and is_lossless and now_ms < last.at_ms + LOSS_TOLD_MS else None
 
 
 def short_title(row: VolumeGroup, most: int = MAX_TITLE) -> str:

@@ -64,7 +64,9 @@ def ways_out(view: View, outage: Outage) -> list[Remedy]:
         for copy in row.standbys:
             if copy.state is not CopyState.COPYING and copy.node_id in view.nodes:
                 step = f"bring the standby on {name_of(view, copy.node_id)} back"
-                ways.append(Remedy("wait", step, "it lacks the last writes"))
+                way = Remedy("wait", step)
+                is_sync = copy.node_id in row.synchronous
+                ways.append(way if is_sync else Remedy("wait", step, "it lacks the last writes"))
         forget = prospect_of_data(view, row).command
     restores = [*_from_repository(view, outage)]
     restores += _from_nodes(view, outage) if row is None else ()

@@ -296,9 +296,9 @@ class Code(Enum):
 
     Remove the obstacle that the problem names."""
     TAKEOVER_WAITS = "takeover_waits", ERROR, "standby", "", AlertKind.TAKEOVER_WAITS
-    """The primary is down, and no standby can take over by itself: the copy is older than
-    `max_loss` or than the last takeover, move or restore, the service was removed, or no node that
-    is up has the capacity and a copy in sync.
+    """The primary is down, and no standby can take over by itself: no node that is up has the
+    capacity and a copy in sync, or the service was removed. A copy by snapshots may be older than
+    `max_loss`, or than the last takeover, move or restore.
 
     Bring the primary back, free capacity on a standby, or accept the loss with `volume takeover`.
     """
@@ -334,9 +334,9 @@ class Code(Enum):
     Give the service a standby of its own, and deploy again: that names the volumes."""
     STANDBY_MISSING = "standby_missing", WARNING, "standby", _STANDBY, AlertKind.STANDBY_MISSING
     """A volume has fewer standbys that could take over than it asks for. A first copy counts, and
-    so does a standby that is down for less than five minutes. With `standby: postgres`, only a
-    synchronous copy counts, and the alert comes after 15 s. In a cluster of one node, this is
-    advice and raises no alert.
+    so does a standby that is down for less than five minutes. If no copy is in sync or
+    catching up, the alert comes after a minute, and with `standby: postgres` after 15 s. In a
+    cluster of one node, this is advice and raises no alert.
 
     Add or repair a node that can run its services, and has space in its volume pool."""
     STANDBY_BEHIND = (
@@ -346,12 +346,14 @@ class Code(Enum):
         "meshswarm volume ls",
         AlertKind.STANDBY_BEHIND,
     )
-    """A copy is stuck, or lags so far that a takeover may wait for you; the alert comes after a
-    minute. Or the primary's node stays stopped, so nothing is copied.
+    """A copy is stuck, or its snapshots lag so far that a takeover may wait for you; the alert
+    comes after a minute. Or a complete copy has been catching up for 15 minutes, or the primary's
+    node stays stopped.
 
     Remove the obstacle that the problem names."""
     STANDBY_COPYING = "standby_copying", WARNING, "standby", "meshswarm volume ls"
-    """A first copy is under way, so no node can take over yet.
+    """A copy is catching up, so its node cannot take over yet. In a mirrored group, this is a note
+    for the first minute.
 
     Wait. `volume ls` shows the progress."""
     STANDBY_AWAY = "standby_away", WARNING, "standby", "meshswarm node ls"
@@ -436,7 +438,11 @@ class Code(Enum):
     VOLUME_CHANGING = "volume_changing", NOTE, "standby"
     """A volume is being moved, copied to a further node, or joined with another one."""
     TAKEN_OVER = "taken_over", NOTE, "standby"
-    """A standby has taken over within the last day, and no write was lost."""
+    """A standby has taken over within the last day, and no write was lost. This is history, which
+    only `why`, `volume ls` and the dashboard show."""
+    NOT_MIRRORED = "not_mirrored", NOTE, "standby", _STANDBY
+    """A volume group is copied by snapshots, because it dates from release 0.6, or because a host
+    lacks something for the mirror. A takeover loses its last seconds of writes."""
     NEW_IMAGE = "new_image", NOTE, "services", _WHY, AlertKind.NEW_IMAGE
     """The tag of a service's image has moved."""
     IMAGE_UNCHECKED = "image_unchecked", NOTE, "services", _WHY

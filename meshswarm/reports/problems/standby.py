@@ -1,29 +1,26 @@
 """Find the problems of volumes with a standby: their takeovers, losses and copies."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 
-from attrs import evolve, frozen
+from attrs import evolve
 
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.control.standby import prospects
 from meshswarm.control.standby.candidates import takers_of
-from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.control.standby.takeovers import Wait, best_offer, patience_ms, wait_of
 from meshswarm.control.standby.wanted import Wanted, slots_to_carry, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.text_codes import DATA_GONE, FAILBACK, in_words
 from meshswarm.formats.wording import listed, seconds, span
-from meshswarm.model.node import Availability, NodeRole
+from meshswarm.model.node import NodeRole
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.service import Service
 from meshswarm.model.standby import (
     LEASE_S,
-    CopyState,
-    Standby,
+    Copying,
     Switch,
     Takeover,
-    TakeoverKind,
     VolumeGroup,
 )
 from meshswarm.model.volume import HeldVolumes
@@ -31,7 +28,15 @@ from meshswarm.reports.explain import standby as words
 from meshswarm.reports.explain.ways_out import failback
 from meshswarm.reports.problems.codes import ADVICE, NOTE, WARNING, Code
 from meshswarm.reports.problems.nodes import after_old_data
-from meshswarm.reports.problems.problem import START, Problem, Remedy, run
+from meshswarm.reports.problems.problem import START, Remedy, run
+from meshswarm.reports.problems.standby_copies import (
+    GroupFinding,
+    gets_new_copy,
+    is_away_since,
+    lost_keeper,
+    of_copies,
+    of_snapshot_copies,
+)
 from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MAX_VOLUMES
 from meshswarm.store.lookups.standby import (
     can_start_groups,
@@ -46,35 +51,14 @@ from meshswarm.store.lookups.standby_prospects import (
     whole_copies,
 )
 from meshswarm.store.lookups.streams import can_keep
-from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
+from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import owner_of, places_of, unnamed_home
 from meshswarm.store.view import View
-
-CATCH_UP_MS = 60_000
-"""How long a copy may be behind without an alert. A restart of its primary's node takes less."""
-
-ALONE_MS = 15_000
-"""How long a streamed group may lack a synchronous copy without an alert. A move takes less."""
 
 LEAST_LOSS_S = LEASE_S + 10
 """The loss that a takeover after a power cut must allow for: the lease, and a copy's usual lag."""
 
 HELP = Code.STANDBY_MISSING.command
-
-
-@frozen
-class GroupFinding(Problem):
-    """A problem of a group. Its subject is the group's main volume."""
-
-    @property
-    def volume(self) -> str:
-        """Return the subject."""
-        return self.subject
-
-    @property
-    def statement(self) -> str:
-        """Return the text."""
-        return self.text
 
 
 def findings(view: View, now_ms: int, service: str | None = None) -> Iterator[GroupFinding]:
@@ -108,7 +92,7 @@ def findings_of(view: View, service: Service, now_ms: int) -> list[GroupFinding]
 def _divided(view: View, volume: str, text: str, is_trouble: bool) -> GroupFinding:
     code = Code.STANDBY_WEAK if is_trouble else Code.VOLUME_CHANGING
     # Groups fail over one by one, so the loss of their host parts them for a while.
-    node = _lost(view) if is_trouble and volume in groups_by_volume(view) else ""
+    node = lost_keeper(view) if is_trouble and volume in groups_by_volume(view) else ""
     return GroupFinding(code, volume, f"{volume} is copied separately", text, node=node)
 
 
@@ -151,8 +135,11 @@ def _of_volume_group(view: View, row: VolumeGroup, now_ms: int) -> Iterator[Grou
         yield from _of_only_node(row)
     elif not is_lost(view, row.primary):
         yield from _remarks(row) if row.policy.streams else ()
-        yield from (evolve(x, node=x.node or _lost(view)) for x in _of_places(view, row, now_ms))
+        yield from (
+            evolve(x, node=x.node or lost_keeper(view)) for x in _of_places(view, row, now_ms)
+        )
         yield from (_weak(row, reason) for reason in _weak_policy(row))
+        yield from of_snapshot_copies(view, row)
 
 
 def _of_places(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
@@ -160,11 +147,11 @@ def _of_places(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFindi
 
     The loss of a host changes those nodes, so it is the cause of all that name no other.
     """
-    yield from (_of_stream if row.policy.streams else _of_copies)(view, row, now_ms)
+    yield from of_copies(view, row, now_ms)
     yield from (_weak(row, reason) for reason in (*_crowding(view, row), *_weak_votes(view, row)))
     if why := tuple(failed_checks(view, row)):
         said = f"{words.short_title(row)} lacks a standby that can take over"
-        code, is_due = Code.STANDBY_MISSING, not _gets_new_copy(view, row)
+        code, is_due = Code.STANDBY_MISSING, not gets_new_copy(view, row)
         yield GroupFinding(code, row.main_volume, said, why[0], more=why[1:], is_due=is_due)
 
 
@@ -196,7 +183,7 @@ def _remarks(row: VolumeGroup) -> Iterator[GroupFinding]:
 
 def _of_history(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
     """Yield what the takeovers and the failback of the last day have lost."""
-    volume, name, last = row.main_volume, words.short_title(row), row.last_switch
+    name = words.short_title(row)
     recent = [switch for switch in row.history if now_ms < switch.at_ms + words.LOSS_TOLD_MS]
     for back in [switch for switch in recent if switch.cause == FAILBACK][-1:]:
         said = f"{name} has given up writes in a failback"
@@ -207,10 +194,14 @@ def _of_history(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFind
         found = _of_loss(view, row, lost[-1], said, in_words(lost[-1].cause), now_ms)
         earlier = (f"earlier, {words.switched(view, row, switch)}" for switch in lost[-2:-5:-1])
         yield evolve(found, more=(*found.more, *earlier))
-    if last and last in recent and last.kind is TakeoverKind.LOST and words.lost_ms_of(last) == 0:
-        said, source = f"{name} has failed over", name_of(view, last.source)
-        how = words.switched(view, row, last)
-        yield GroupFinding(Code.TAKEN_OVER, volume, said, how, since_ms=last.at_ms, node=source)
+
+
+def past_takeovers(view: View, rows: Iterable[VolumeGroup], now_ms: int) -> Iterator[GroupFinding]:
+    """Yield the recent takeovers without loss. They are history, so `findings` omits them."""
+    for row in rows:
+        if last := words.recent_failover(row, now_ms):
+            said, how = f"{words.short_title(row)} has failed over", words.switched(view, row, last)
+            yield GroupFinding(Code.TAKEN_OVER, row.main_volume, said, how, since_ms=last.at_ms)
 
 
 def _of_loss(
@@ -233,16 +224,11 @@ def _of_loss(
         more=tuple(more),
         severity=WARNING if is_new else NOTE,
         since_ms=last.at_ms,
-        node=source if _is_away_since(view, last) else "",
+        node=source if is_away_since(view, last) else "",
         lost_ms=words.lost_ms_of(last),
         is_due=is_new,
         occurrence=f"{last.at_ms} {last.lost_ms}",
     )
-
-
-def _is_away_since(view: View, switch: Switch) -> bool:
-    """Return whether the present state of the former primary began before the takeover."""
-    return switch.source in view.nodes and view.nodes[switch.source].since_ms <= switch.at_ms
 
 
 def _of_unhealthy_primary(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
@@ -255,7 +241,7 @@ def _of_unhealthy_primary(view: View, row: VolumeGroup) -> Iterator[GroupFinding
         why, remedies = crowded.text, run(crowded.command)
     elif takers := words.takers_in_words(view, row):
         why = f"the copy on {takers} can take over"
-        harm = "nothing is lost" if row.stream.sync else "it may lack the last writes"
+        harm = "nothing is lost" if words.has_sync(view, row) else "it may lack the last writes"
         remedies = (Remedy("wait", f"repair {primary.name}"), _take_over(row, takers, harm))
     said = f"{words.short_title(row)} is still on {primary.name}, which is unhealthy"
     found = GroupFinding(
@@ -296,7 +282,7 @@ def _crowding(view: View, row: VolumeGroup) -> Iterator[str]:
 
 
 def _weak_policy(row: VolumeGroup) -> Iterator[str]:
-    if row.policy.max_loss_s < LEAST_LOSS_S:
+    if row.copying is Copying.SNAPSHOTS and row.max_loss_s < LEAST_LOSS_S:
         yield (
             f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
             f"have served for {seconds(LEASE_S)}; set `max_loss` to {seconds(LEAST_LOSS_S)} or more"
@@ -312,8 +298,8 @@ def _weak_votes(view: View, row: VolumeGroup, title: str = "the data") -> Iterat
             f"no standby could take {title} over if {name_of(view, row.primary)} went down, "
             f"since the majority needs its vote; {cure}"
         )
-    # Without a majority, the primary of a streamed group cannot stop waiting for its standby.
-    if len(managers) < 3 and (row.policy.streams or not is_on_manager):
+    # Without a majority, a primary cannot stop waiting for its synchronous standby.
+    if len(managers) < 3 and (row.copying is not Copying.SNAPSHOTS or not is_on_manager):
         for node in (manager for manager in managers if row.standby(manager.id)):
             yield (
                 f"the tasks with {title} would stop if {node.name} went down, since it has "
@@ -338,12 +324,14 @@ def under_way(view: View, row: VolumeGroup, takeover: Takeover) -> GroupFinding:
             Code.TAKEOVER_RUNNING, headline=said, reason=in_words(takeover.cause), more=more
         )
     if words.is_deputised(view, row):
+        said = f"no copy of {name} gets in sync" if row.mirror else f"nothing of {name} is copied"
+        harm = "it may lack the last writes" if row.mirror else "it loses the writes since the stop"
         start = Remedy("wait", f"start the node on {primary}", command=START, node=primary)
         return found(
             Code.STANDBY_BEHIND,
-            headline=f"nothing of {name} is copied while its tasks run on",
+            headline=f"{said} while its tasks run on",
             reason=f"the node on {primary} is stopped",
-            remedies=(start, _take_over(row, takers, "it loses the writes since the stop")),
+            remedies=(start, _take_over(row, takers, harm)),
         )
     said, wait = f"{name} is on {primary}, which is down", wait_of(view, row, takeover)
     if wait not in (Wait.OFFER, None):
@@ -351,6 +339,8 @@ def under_way(view: View, row: VolumeGroup, takeover: Takeover) -> GroupFinding:
         remedies = (Remedy("wait", f"bring {primary} back"), *remedy)
         problem = found(Code.TAKEOVER_WAITS, headline=said, reason=why, remedies=remedies)
         return evolve(problem, occurrence=f"{takeover.began_ms} {wait.name}")
+    if row.mirror and not (takeover.is_accepted or row.max_loss_s or words.has_sync(view, row)):
+        return found(Code.TAKEOVER_RUNNING, headline=said, more=("no copy that is up is in sync",))
     silence = span(round(patience_ms(view, row, LivenessPolicy()), -3))
     when = (
         f"{takers} takes over once it has offered its copy and the old tasks are surely cut off, "
@@ -365,7 +355,7 @@ def _awaiting_person(view: View, row: VolumeGroup, wait: Wait) -> tuple[str, tup
     best = best_offer(view, row)
     if wait is Wait.CONSENT and best is not None:
         taker, lack = name_of(view, best[0]), words.lack_of(view, row, best[1])
-        is_limited = not (row.policy.streams or row.bears(best[1].lacks_ms))
+        is_limited = row.max_loss_s > 0 and not row.bears(best[1].lacks_ms)
         limit = f", and `max_loss` is {seconds(row.policy.max_loss_s)}" * is_limited
         remedy = _take_over(row, taker, f"it loses {lack}")
         return f"the copy on {taker} may lack {lack}{limit}", (remedy,)
@@ -378,95 +368,6 @@ def _awaiting_person(view: View, row: VolumeGroup, wait: Wait) -> tuple[str, tup
         lost = prospects.last_retained(view, row)
         return data_way.text, (failback(view, row, lost), empty) if lost else (empty,)
     return way.text, run(way.command)
-
-
-def _of_copies(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
-    present = 0
-    for standby in (standby for standby in row.standbys if standby.node_id in view.nodes):
-        node = view.nodes[standby.node_id]
-        present += not is_lost(view, node.id) or now_ms < node.since_ms + PATIENCE_MS
-        yield from _of_copy(view, row, standby, now_ms)
-    if present < row.policy.copies:
-        has = f"only {present} of {row.policy.copies} standbys" if present else "no standby"
-        needs = "an active node that can run its services and has space in its volume pool"
-        said, more = f"{words.short_title(row)} has {has}", (f"a copy needs {needs}",)
-        yield GroupFinding(Code.STANDBY_MISSING, row.main_volume, said, more=more)
-
-
-def _lost(view: View) -> str:
-    """Return the name of a node that could keep copies if it were not down; else ""."""
-    down = (node for node in view.sorted_nodes() if is_lost(view, node.id))
-    return next((node.name for node in down if node.description.keeps_volume_groups), "")
-
-
-def _of_copy(view: View, row: VolumeGroup, standby: Standby, now_ms: int) -> Iterator[GroupFinding]:
-    node, state = view.nodes[standby.node_id], words.copy_state(view, row, standby)
-    found = partial(GroupFinding, subject=row.main_volume, node=node.name)
-    copy, away = f"the copy of {words.short_title(row)} on {node.name}", Code.STANDBY_AWAY
-    if is_lost(view, node.id) or node.why_unhealthy:
-        state = "unhealthy" if node.why_unhealthy else "down"
-        said = f"the standby of {words.app_title(view, row)} on {node.name} is {state}"
-        yield found(away, headline=said, since_ms=node.since_ms)
-    elif standby.obstacle or standby.state is CopyState.BEHIND:
-        yield found(
-            Code.STANDBY_BEHIND,
-            headline=f"{copy} {state}",
-            reason=standby.obstacle,
-            since_ms=standby.since_ms,
-            node=(not standby.obstacle and _lost_primary(view, row, standby)) or node.name,
-            is_due=now_ms >= standby.since_ms + CATCH_UP_MS,
-        )
-    elif standby.state is CopyState.COPYING:
-        is_needed = len(takers_of(view, row)) < row.policy.copies
-        code = Code.STANDBY_COPYING if is_needed else Code.VOLUME_CHANGING
-        yield found(code, headline=f"{copy} {state}", since_ms=standby.since_ms, node="")
-    elif node.availability is Availability.DRAIN and _gets_new_copy(view, row):
-        said = f"{copy} is being replaced because {node.name} is drained"
-        yield found(away, headline=said, remedies=())
-    elif node.id in view.members and view.members[node.id].leaves:
-        yield found(away, headline=f"{copy} {state}, but {node.name} is leaving the cluster")
-    elif node.availability is not Availability.ACTIVE:
-        remedies = run(f"meshswarm node activate {node.name}")
-        said = f"{copy} {state}, but {node.name} takes no tasks"
-        yield found(away, headline=said, remedies=remedies)
-
-
-def _lost_primary(view: View, row: VolumeGroup, standby: Standby) -> str:
-    """Return the name of the former primary, if the copy is behind since its loss; else ""."""
-    last = row.last_switch
-    is_since = last is not None and standby.since_ms <= last.at_ms + CATCH_UP_MS
-    return name_of(view, last.source) if last and is_since and _is_away_since(view, last) else ""
-
-
-def _gets_new_copy(view: View, row: VolumeGroup) -> bool:
-    copying = (x.node_id for x in row.standbys if x.state is CopyState.COPYING and not x.obstacle)
-    nodes = (view.nodes[node_id] for node_id in copying if not is_lost(view, node_id))
-    return any(
-        node.availability is Availability.ACTIVE and not node.why_unhealthy for node in nodes
-    )
-
-
-def _of_stream(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
-    """Yield the problems of the copies of a streamed volume group."""
-    volume, stream = row.main_volume, row.stream
-    sync, found = row.standby(stream.sync), list(_of_copies(view, row, now_ms))
-    if sync is not None and sync.state is not CopyState.COPYING:
-        yield from found
-        return
-    why = [finding.text for finding in found]
-    if not tasks_using(view, row.primary, row.names):
-        why = ["a copy becomes synchronous only while PostgreSQL runs"]
-    yield GroupFinding(
-        Code.STANDBY_MISSING,
-        volume,
-        f"only the disk of {name_of(view, row.primary)} has the newest commits of {volume}",
-        more=tuple(why),
-        severity=WARNING if row.services else NOTE,
-        since_ms=stream.alone_ms,
-        remedies=run("meshswarm volume ls"),
-        node=next((finding.node for finding in found if finding.node), ""),
-        is_due=now_ms >= stream.alone_ms + ALONE_MS and bool(row.services),
-    )
 
 
 def _unformed(view: View, wanted: Wanted) -> Iterator[GroupFinding]:

@@ -102,14 +102,17 @@ def _without_primary(view: View, row: VolumeGroup) -> Prospect:
     if undone and all(undone):
         text = f"the copy may lack all writes since the last {undone[0]}"
         return Prospect(text, command, "to accept that")
-    if row.policy.streams and not (row.takeover and row.takeover.is_accepted):
+    # The offers of a mirrored group are exact. Before they come, the log knows what they will say.
+    is_foreseen = row.mirror and not (offers or row.max_loss_s) and row.started_epoch == row.epoch
+    if (row.policy.streams or is_foreseen) and not (row.takeover and row.takeover.is_accepted):
         offers = [
-            0 if node_id == row.stream.sync else None
+            0 if node_id in row.synchronous else None
             for node_id in whole
             if not is_lost(view, node_id)
         ]
     if offers and not any(map(row.bears, offers)):
-        lack = "confirmed commits" if row.policy.streams else "more writes than `max_loss` allows"
+        lack = "confirmed commits" if row.policy.streams else "synced writes"
+        lack = "more writes than `max_loss` allows" if row.max_loss_s else lack
         return Prospect(f"the copy may lack {lack}", command, "to accept that")
     return Prospect(f"the standby on {_names(view, whole)} takes over")
 

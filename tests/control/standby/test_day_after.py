@@ -15,7 +15,7 @@ from meshswarm.reports.explain.standby import losses_in_words, switched
 from meshswarm.reports.explain.ways_out import outage_of, ways_out
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.problem import MAX_SENTENCE
-from meshswarm.reports.problems.standby import findings
+from meshswarm.reports.problems.standby import findings, past_takeovers
 from meshswarm.store.assignments import group_assignments_of
 from meshswarm.store.topics.standby import ReportLastWrite, ReportServer
 from tests.control.standby.test_findings import describe
@@ -56,7 +56,7 @@ def test_a_figure_that_release_0_5_has_corrected_is_not_believed(lost_ms):
     world.view = evolve(world.view, volume_sets=world.view.volume_sets.set(row.id, row))
     assert problem(world, Code.WRITES_LOST).headline.startswith("data lost all writes after ")
     assert "with a loss of all writes after " in switched(world.view, row, last)
-    assert Code.TAKEN_OVER not in {finding.code for finding in findings(world.view, world.now_ms)}
+    assert [] == [*past_takeovers(world.view, [row], world.now_ms)]
 
 
 def just_taken_over():

@@ -15,7 +15,8 @@ from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.reports.event_history import changes, concerns, past
 from meshswarm.reports.explain import standby
 from meshswarm.reports.explain.standby import LOSS_ALERT_MS, LOSS_TOLD_MS
-from meshswarm.reports.problems.standby import CATCH_UP_MS, HELP
+from meshswarm.reports.problems.standby import HELP
+from meshswarm.reports.problems.standby_copies import CATCH_UP_MS
 from meshswarm.reports.why import why
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.standby import AcceptLoss, MoveVolumeGroup

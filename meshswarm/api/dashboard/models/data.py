@@ -14,7 +14,7 @@ from meshswarm.reports.explain.standby import (
 from meshswarm.reports.problems.codes import ADVICE, Code
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import Problem
-from meshswarm.reports.problems.standby import findings
+from meshswarm.reports.problems.standby import past_takeovers
 from meshswarm.reports.verdict import COSTS_DATA, Verdict, Verdicts
 from meshswarm.reports.wording import Tone
 from meshswarm.store.lookups import backups
@@ -29,7 +29,7 @@ MAX_RISKS = 20
 
 def about_takeovers(view: View, now_ms: int) -> Iterator[Sentence]:
     """Yield a sentence for the latest takeover of the last hour that lost nothing."""
-    found = (finding for finding in findings(view, now_ms) if finding.code is Code.TAKEN_OVER)
+    found = past_takeovers(view, (row for row in view.volume_sets.values() if row.names), now_ms)
     last = max(found, key=lambda finding: finding.since_ms, default=None)
     if last and now_ms < last.since_ms + LOSS_ALERT_MS:
         yield about_problem(view, last)
@@ -51,7 +51,7 @@ def about_data(
     wanted = [data for data in used if not data.is_excluded]
     known = problems_in(view, now_ms) if known is None else known
     own = (x for x in known if x.code.check in ("standby", "backup"))
-    found = sorted((x for x in own if x.code is not Code.TAKEN_OVER), key=lambda x: not x.is_loss)
+    found = sorted((x for x in own if x.code is not Code.NOT_MIRRORED), key=lambda x: not x.is_loss)
     risks = [_risk(view, problem) for problem in found[:MAX_RISKS]]
     proofs = [*about_last_backup(view)]
     if lost := [data.name for data in used if data.node_id and is_lost(view, data.node_id)]:

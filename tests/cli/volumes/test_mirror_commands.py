@@ -1,0 +1,40 @@
+"""The commands speak of a mirrored group without lags and bounds."""
+
+from meshswarm.model.standby import PoolFacts
+from meshswarm.reports.problems.listing import problems_in
+
+
+def said(cluster, line):
+    cluster.run(line)
+    return " ".join(f"{cluster.out} {cluster.err}".split())
+
+
+def test_a_takeover_without_loss_is_history_and_no_problem(mirrored):
+    mirrored.down = {"n1"}
+    mirrored.settle()
+    assert "n2 has taken t_data over from n1, without loss" in said(mirrored, "why t_db")
+    assert "n3 in sync; taken over from n1 without loss" in said(mirrored, "volume ls -o wide")
+    assert "the last one lost nothing" in said(mirrored, "volume takeover t_data --back -y")
+    assert not any(x.code.label in ("taken_over", "writes_lost") for x in problems(mirrored))
+
+
+def problems(cluster):
+    return problems_in(cluster.view, cluster.view.clock_ms)
+
+
+def test_a_copy_that_is_not_in_sync_takes_over_only_by_hand(mirrored):
+    mirrored.lagging = {"n2"}
+    mirrored.settle(2)
+    mirrored.down = {"n1"}
+    mirrored.settle()
+    assert "n1" == mirrored.primary
+    assert "of writes; if n1 returns, it retains them" in said(mirrored, "volume takeover t_data")
+    assert 0 == mirrored.run("volume takeover t_data -y"), mirrored.err
+    assert "n2" == mirrored.primary
+
+
+def test_a_move_names_what_its_target_lacks_for_the_mirror(mirrored):
+    mirrored.describe("n3", volume_pool=PoolFacts(mirror_obstacle="the kernel lacks XFS"))
+    why = "n3 cannot mirror, since the kernel lacks XFS"
+    assert why in said(mirrored, "volume move t_data --to n3")
+    assert mirrored.group.moves_to is None
