@@ -13,7 +13,7 @@ from meshswarm.control.colocation.finding import (
 from meshswarm.control.colocation.groups import specs_in
 from meshswarm.control.scheduling.filters import BY_NODE, first_refusal, offers_runtime
 from meshswarm.control.scheduling.loads import Load
-from meshswarm.control.standby.candidates import can_run
+from meshswarm.control.standby.candidates import can_run, is_mirrored
 from meshswarm.control.standby.wanted import (
     Wanted,
     has_own_snapshots,
@@ -205,6 +205,13 @@ def why_unfit(node: Node, members: Sequence[ServiceSpec]) -> str:
         if against := first_refusal(checks, node, spec.task, Load(), spec.name):
             return f"{node.name} {against}, so it cannot run {spec.name}"
     return ""
+
+
+def would_mirror(view: View, members: list[ServiceSpec]) -> bool:
+    """Return whether a new group of these services is mirrored, on whichever node it begins."""
+    nodes = [*filter(can_run(members), view.servers())]
+    has_enough = len(nodes) > 1 or len(nodes) == len(view.servers()) == 1
+    return has_enough and all(is_mirrored(view, node, members) for node in nodes)
 
 
 def _fault_of_asker(spec: ServiceSpec) -> tuple[str, str] | None:
@@ -417,7 +424,7 @@ def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
         tell(note(f"{listed(sorted(users))} will be restarted once, {pause}"))
     for spec in members.values():
         is_apart = spec.standby and not (spec.standby.streams or spec.standby.is_joint)
-        if is_apart and database_of(spec.task) == POSTGRES:
+        if is_apart and database_of(spec.task) == POSTGRES and not would_mirror(new.view, [spec]):
             better = "with `standby: postgres`, it loses no commit and writes faster"
             tell(note(f"{spec.name} runs PostgreSQL: {better}; see `{postgres.HELP}`"))
         unnamed = (mount for mount in spec.task.mounts if mount.kind is MountKind.VOLUME)

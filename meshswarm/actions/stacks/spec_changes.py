@@ -102,6 +102,7 @@ def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, objec
     if path == ("standby",) and part is not None:
         written = evolve(part, allows_loss=False)  # it only says that the file has `max_loss`
         unusual = {key: now for key, _, now in _differing(StandbyPolicy(), written, path)}
+        unusual |= {(*path, "max_loss_s"): part.max_loss_s} if part.allows_loss else {}
         return {**({path: "postgres"} if part.streams else unusual), (*path, "copies"): part.copies}
     if path == ("labels", PROTECTION):
         return {("x-meshswarm", "standby"): part}

@@ -7,12 +7,13 @@ from that record, and never changes the kind of a standby by itself.
 import posixpath
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
 
 from attrs import evolve
 
 from meshswarm.actions.checks import before
 from meshswarm.actions.checks.colocation import MOST_NAMED, check_colocation, names_in
-from meshswarm.actions.checks.standby import HELP, faults_of_member, new_faults
+from meshswarm.actions.checks.standby import HELP, faults_of_member, new_faults, would_mirror
 from meshswarm.actions.events import Tell, ignore, note, warning
 from meshswarm.actions.registries.pins import pinned
 from meshswarm.actions.registries.resolving import resolve_digests
@@ -38,14 +39,19 @@ from meshswarm.model.host_data import is_within
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import specs_of
-from meshswarm.model.standby import PROTECTION, Protection, StandbyPolicy
+from meshswarm.model.standby import PROTECTION, Copying, Protection, StandbyPolicy
 from meshswarm.model.volume import LostNode, MountKind
-from meshswarm.store.lookups.standby import groups_by_volume, protection_of, protects_by_default
+from meshswarm.store.lookups.standby import (
+    groups_by_volume,
+    protection_of,
+    protects_by_default,
+    volume_groups_of,
+)
 from meshswarm.store.lookups.volumes import places_of, unnamed_home
 from meshswarm.store.topics.cluster import SetDefaults
 from meshswarm.store.view import View
 
-SNAPSHOTS, STREAM = StandbyPolicy(), StandbyPolicy(streams=True)
+ONE_COPY, STREAM = StandbyPolicy(), StandbyPolicy(streams=True)
 
 Specs = dict[str, ServiceSpec]
 
@@ -119,6 +125,7 @@ def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True
         return loaded
     images = defaultdict(Declared, loaded.declared)
     stack = with_services(loaded.spec, lambda x: with_former_names(view, x, images[x.name]))
+    stack = with_services(stack, partial(_with_former_limit, view))
     names = {spec.name for spec in _to_protect(view, loaded)}
 
     def with_names(spec: ServiceSpec, standby: StandbyPolicy | None, tell: Tell) -> ServiceSpec:
@@ -206,11 +213,26 @@ def _recorded(view: View, spec: ServiceSpec) -> StandbyPolicy | None:
     return next((row.policy for row in rows), None)
 
 
+def _with_former_limit(view: View, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec with its `max_loss` as release 0.6 has stored it, if that means the same.
+
+    That release had no `allows_loss`, which only a mirrored group heeds.
+    """
+    present = next((service for service in specs_in(view) if service.name == spec.name), None)
+    if not (spec.standby and spec.standby.allows_loss and present and present.standby):
+        return spec
+    ways = {row.copying for row in volume_groups_of(view, spec.name)}
+    if ways != {Copying.SNAPSHOTS} or present.standby.max_loss_s != spec.standby.max_loss_s:
+        return spec
+    return evolve(spec, standby=evolve(spec.standby, allows_loss=present.standby.allows_loss))
+
+
 def _kind_for(view: View, spec: ServiceSpec, is_only_data: bool) -> StandbyPolicy:
+    """Return the kind of standby. A stream is chosen only where snapshots would lose commits."""
     if (recorded := _recorded(view, spec)) is not None:
-        return STREAM if recorded.streams else SNAPSHOTS
+        return STREAM if recorded.streams else ONE_COPY
     is_postgres = database_of(spec.task) == POSTGRES and not spec.mode.is_job
-    return STREAM if is_postgres and is_only_data else SNAPSHOTS
+    return STREAM if is_postgres and is_only_data and not would_mirror(view, [spec]) else ONE_COPY
 
 
 def _can_have_one(view: View, spec: ServiceSpec, tell: Tell) -> bool:
@@ -227,12 +249,12 @@ def _can_have_one(view: View, spec: ServiceSpec, tell: Tell) -> bool:
 
 
 def _without_faults(view: View, stack: str, written: Specs, chosen: Specs, tell: Tell) -> Specs:
-    """Return the choices that the checks accept. A stream falls back to snapshots."""
+    """Return the choices that the checks accept. A stream falls back to `standby: true`."""
     chosen = dict(chosen)
     while found := next(_choices_at_fault(view, stack, written, chosen), None):
         names, fault = found
         if streams := [name for name in names if chosen[name].standby == STREAM]:
-            chosen |= {name: evolve(chosen[name], standby=SNAPSHOTS) for name in streams}
+            chosen |= {name: evolve(chosen[name], standby=ONE_COPY) for name in streams}
             continue
         who, why = listed(names, most=MOST_NAMED), "; ".join((fault.message, *fault.details))
         tell(warning(f"{who} {'get' if names[1:] else 'gets'} no standby: {why}; see `{HELP}`"))
@@ -249,7 +271,7 @@ def _choices_at_fault(
 
 
 def _joined(view: View, stack: str, specs: Specs, tell: Tell) -> Mapping[str, ServiceSpec]:
-    """Return the specs with one group for all snapshots, if their services can share a node."""
+    """Return the specs with one group for all but streams, if their services can share a node."""
     joint = {
         name: evolve(spec, standby=evolve(spec.standby, is_joint=True))
         for name, spec in specs.items()

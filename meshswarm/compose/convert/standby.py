@@ -11,7 +11,7 @@ from meshswarm.model.standby import MAX_COPIES, StandbyPolicy
 POSTGRES = "postgres"
 
 MIN_LOSS_S = 5.0
-"""The smallest `max_loss`. A healthy copy lacks a few seconds, so less would never take over."""
+"""The smallest `max_loss`. A snapshot lacks a few seconds, so with less none would take over."""
 
 
 def _copies(cursor: Cursor) -> int | str:
@@ -29,7 +29,9 @@ def _copies(cursor: Cursor) -> int | str:
 
 def _max_loss(cursor: Cursor) -> float:
     if (seconds := duration(cursor)) < MIN_LOSS_S:
-        raise Unfit(f"must be at least {MIN_LOSS_S:g}s, because every copy lacks a few seconds")
+        raise Unfit(
+            f"must be at least {MIN_LOSS_S:g}s, because a copy that is not in sync lacks that much"
+        )
     return seconds
 
 
@@ -43,22 +45,23 @@ def _is_auto(cursor: Cursor) -> bool:
 OF_STACK = yes(
     "x-meshswarm.standby",
     _is_auto,
-    "`auto`: all data of the stack gets a standby, which copies it at one moment. `false`: the "
-    "cluster's default does not apply",
+    "`auto`: all data of the stack is mirrored to a standby, so that no synced write is lost. "
+    "`false`: the cluster's default does not apply",
 )
 
 ATTRIBUTES: Rows = (
     yes(
         "volumes.standby",
         _copies,
-        f"true, or a number up to {MAX_COPIES}: other nodes keep copies of the named volumes, "
-        "and take over when the node is lost. With `postgres`, no confirmed commit is lost. "
-        "`false` exempts the service from its stack's `standby: auto`",
+        f"true, or a number up to {MAX_COPIES}: other nodes mirror the named volumes, and take "
+        "over with every synced write when the node is lost. With `postgres`, PostgreSQL makes the "
+        "copy itself. `false` exempts the service from its stack's `standby: auto`",
     ),
     yes(
         "volumes.max_loss",
         _max_loss,
-        "A copy that lacks more writes takes over only after `volume takeover`; 1m by default",
+        "A copy that is not in sync takes over by itself if it lacks at most this time of writes. "
+        "By default it waits for `volume takeover`; for copies by snapshots, the default is 1m",
     ),
 )
 

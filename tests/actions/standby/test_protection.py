@@ -1,6 +1,7 @@
 """`standby: auto` gives all data of a stack one group, and a later deploy keeps that choice."""
 
 import pytest
+from attrs import evolve
 
 from meshswarm.actions.events import ignore
 from meshswarm.actions.services.one_off import one_off_spec
@@ -16,7 +17,7 @@ from meshswarm.store.commands import PutService, PutStack, RemoveStack
 from meshswarm.store.topics.cluster import SetDefaults
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_joins import World
-from tests.support.standby_world import A, B, C
+from tests.support.standby_world import MIRRORING, A, B, C
 
 AUTO = "x-meshswarm: {standby: auto}"
 DB = "image: postgres:17, volumes: ['rows:/var/lib/postgresql/data']"
@@ -71,6 +72,37 @@ def test_services_without_data_still_spread():
 def test_postgres_streams_if_it_is_the_only_data():
     shop = Shop().up(db=DB, app="image: app", cache=keyed(CACHE, "false"))
     assert {"db": "postgres", "app": None, "cache": None} == shop.kinds()
+
+
+def test_postgres_is_mirrored_where_the_hosts_can_do_that():
+    shop = Shop(nodes=MIRRORING).up(db=DB)
+    assert ({"db": "true"}, True) == (shop.kinds(), shop.row.mirror is not None)
+    assert not Shop(nodes=MIRRORING).up("", db=keyed(DB, "true")).has_told("standby: postgres")
+
+
+def test_postgres_streams_if_it_could_get_snapshots_and_then_keeps_its_stream():
+    shop = Shop(nodes=(*MIRRORING[:2], C)).up(db=DB)
+    describe(shop, C, volume_pool=PoolFacts(mirror_obstacle=""), wire=MIRRORING[2].description.wire)
+    assert {"db": "postgres"} == shop.up(db=DB).kinds()
+
+
+def test_a_limit_that_release_0_6_has_stored_is_no_change():
+    limited = keyed(WEB, "true, max_loss: 30s")
+    stack = checked_stack(Shop().view, project("", web=limited), USUAL, ignore)
+    (web,) = stack.services
+    old = evolve(web, standby=evolve(web.standby, allows_loss=False))
+    shop = Shop()
+    shop.do(PutStack(spec=evolve(stack, services=(old,))))
+    services = shop.view.services
+    assert services == shop.up("", web=limited).view.services
+
+
+def test_a_written_limit_is_a_change_of_a_mirrored_group_even_at_one_minute():
+    shop = Shop(nodes=MIRRORING).up("", web=keyed(WEB, "true"))
+    before = shop.view.service_named("shop_web").spec
+    shop.up("", web=keyed(WEB, "true, max_loss: 1m"))
+    (change,) = changes_of(before, shop.view.service_named("shop_web").spec, {})
+    assert ("max_loss" in str(change), 60) == (True, shop.row.max_loss_s)
 
 
 def test_postgres_that_cannot_stream_gets_snapshots():
