@@ -187,6 +187,7 @@ class Agent:
         serve_stats(self.endpoint, self.runtimes.values(), self.data_dir)
         if self.traffic is not None:
             serve_call(self.endpoint, trial.METHOD, self.traffic.try_overlay)
+            serve_call(self.endpoint, trial.ROUND_TRIPS, self.traffic.round_trips)
         for runtime in self.runtimes.values():
             runtime.board.spec_of = self._spec_of
             if self.traffic is not None:

@@ -1,10 +1,13 @@
-"""Define the call with which a client lets a node send packets over the overlay."""
+"""Define the calls with which a client lets a node send packets to other nodes."""
 
 from attrs import frozen
 
 from meshswarm.ids import NodeId
 
 METHOD = "overlay.try"
+
+ROUND_TRIPS = "overlay.round_trips"
+"""Takes a list of node ids, and returns the milliseconds of a round trip to each that answers."""
 
 HOLD_S = 10.0
 """How long a node keeps its devices after the call, so that the other nodes can reach it."""

@@ -121,6 +121,7 @@ def leader_parts(manager: ManagerNode, endpoint: Endpoint, agent: Agent) -> dict
 
 METHODS: dict[str, NodeMethod] = {
     trial.METHOD: NodeMethod(need=Need(AccessRole.ADMIN, "trying the overlay")),
+    trial.ROUND_TRIPS: NodeMethod(need=Need(AccessRole.VIEW)),
     **registry_access.METHODS,
     **autoscale.METHODS,
     **backup.METHODS,

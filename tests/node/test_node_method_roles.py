@@ -17,7 +17,8 @@ from tests.support.samples import sample
 LOWEST_ROLE = {
     AccessRole.VIEW: (
         "backup.list disk.list image.inventory registry.copies standby.asides standby.status "
-        "project.look copy.list_replaced standby.snapshot_sizes kept_logs.list kept_logs.read"
+        "project.look copy.list_replaced standby.snapshot_sizes kept_logs.list kept_logs.read "
+        "overlay.round_trips"
     ),
     AccessRole.DEPLOY: (
         "backup.make backup.read backup.remove build.put build.run disk.remove image.export "

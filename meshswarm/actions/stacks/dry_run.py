@@ -26,6 +26,7 @@ from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import part_of, with_rest
 from meshswarm.actions.stacks.spec_changes import SpecChange, changes_of
 from meshswarm.actions.stacks.verdicts import verdicts_of
+from meshswarm.actions.standby.distance import tell_of_far_standbys
 from meshswarm.actions.standby.examination import has_moved_tag
 from meshswarm.actions.standby.protection import protected, with_declared
 from meshswarm.client import Client
@@ -381,6 +382,7 @@ async def plan(
     warn_of_displaced(found.before, end, tell=record)
     warn_of_full_standbys(found.before, end, tell=record)
     warn_of_names(end, loaded.spec.name, tell=record)
+    await tell_of_far_standbys(client, end, loaded.spec.name, record)
     changes = plan_of(
         loaded.spec.name, found.before, found.after, found.effects, by_name, found.rebuilt
     )

@@ -440,7 +440,12 @@ async def remove_retained(client: Client, node: Node, retained: RetainedData) ->
 
 
 async def ask_nodes[T](
-    client: Client, nodes: Iterable[Node], method: str, kind: type[T], limit_s: float | None = None
+    client: Client,
+    nodes: Iterable[Node],
+    method: str,
+    kind: type[T],
+    limit_s: float | None = None,
+    body: object = None,
 ) -> tuple[dict[NodeId, T], dict[str, str]]:
     """Ask all nodes at once. Return the answers, and by their names why the others gave none."""
     answers: dict[NodeId, T] = {}
@@ -450,7 +455,7 @@ async def ask_nodes[T](
     async def ask(node: Node) -> None:
         try:
             async with asyncio.timeout(limit_s):
-                reply = await (await client.reach(node.id)).call(method, None, timeout_s=limit_s)
+                reply = await (await client.reach(node.id)).call(method, body, timeout_s=limit_s)
             if reply.payloads:
                 answers[node.id] = codec.decode(whole_of(reply), kind, lenient=True)
             else:

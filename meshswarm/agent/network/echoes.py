@@ -22,6 +22,9 @@ MISSES = 3
 
 MOST_NAMED = 5
 
+TIMED_PINGS = 5
+"""How many pings measure a round trip. The shortest counts, since a busy host delays others."""
+
 MOST_PACKETS = 100_000
 """How many packets one round reads."""
 
@@ -68,6 +71,42 @@ def any_answers(outlook: Outlook) -> bool:
 def answering_in_full(outlook: Outlook, nodes: Collection[NodeId]) -> set[NodeId]:
     """Do as `answering` does for these nodes, with the largest packets that tasks send."""
     return set(_answers(outlook, dict.fromkeys(nodes, 1), wire_mtu(outlook)))
+
+
+def round_trips_ms(
+    outlook: Outlook, nodes: Collection[NodeId], has_overlay: bool
+) -> dict[NodeId, float]:
+    """Return the round trip to each of these nodes that answers. Blocks; raises `OSError`.
+
+    Without an overlay, the pings go to the hosts' own addresses, where a firewall may drop them.
+    """
+    found: dict[NodeId, float] = {}
+    with socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP) as icmp:
+        end_s = time.monotonic() + WAIT_S
+        peers = [peer for peer in outlook.peers.values() if peer.id in nodes and not peer.is_down]
+        for peer in peers * TIMED_PINGS:
+            inner = node_address(outlook.me.wire.pool, peer.number)
+            try:
+                trip_ms = _timed_ping(icmp, inner if has_overlay else peer.wire.address, end_s)
+            except TimeoutError:
+                break
+            found[peer.id] = min(trip_ms, found.get(peer.id, trip_ms))
+    return found
+
+
+def _timed_ping(icmp: socket.socket, address: str, end_s: float) -> float:
+    """Return the milliseconds until the answer to one ping. Raises `TimeoutError` at `end_s`."""
+    # Other threads ping too. A mark followed by its complement leaves the checksum as it is.
+    mark = random.randbytes(4)
+    mark += bytes(byte ^ 0xFF for byte in mark)
+    sent_s = time.monotonic()
+    icmp.sendto(_REQUEST + mark, (address, 0))
+    while (left_s := end_s - time.monotonic()) > 0:
+        icmp.settimeout(left_s)
+        packet = icmp.recv(128)
+        if packet.endswith(mark) and packet[4 * (packet[0] & 0xF)] == 0:
+            return 1_000 * (time.monotonic() - sent_s)
+    raise TimeoutError
 
 
 def _answers(

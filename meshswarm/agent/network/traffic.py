@@ -22,6 +22,7 @@ from meshswarm.agent.network.echoes import (
     answering,
     answering_in_full,
     any_answers,
+    round_trips_ms,
 )
 from meshswarm.agent.network.host_network import HostNetwork
 from meshswarm.agent.network.newcomers import Newcomers
@@ -32,6 +33,7 @@ from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.settings import AgentIdentity
 from meshswarm.agent.task_record import TaskRecord
+from meshswarm.errors import Unavailable
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.mesh.requests import Reply, Request
@@ -181,6 +183,18 @@ class Traffic:
             problems=tuple(problems),
         )
         return Reply(codec.unstructure(tried))
+
+    async def round_trips(self, request: Request) -> Reply:
+        """Measure the round trip to the named nodes. This sets up no device."""
+        nodes = codec.structure(request.body, frozenset[NodeId])
+        if (outlook := self._outlook) is None:
+            return Reply({})
+        try:
+            return Reply(
+                await self._trials.run(round_trips_ms, outlook, nodes, self._host.is_connected)
+            )
+        except OSError as error:
+            raise Unavailable(f"it cannot ping the other nodes: {error}") from error
 
     async def leave(self) -> None:
         """Remove all devices and rules, and end the netserver, since the node was removed."""

@@ -22,6 +22,7 @@ from meshswarm.model.registry import PrefetchReport
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.standby import CopyState, PoolFacts, snapshot_name
 from meshswarm.model.task import DesiredState, TaskState, TaskStatus
+from meshswarm.network.trial import ROUND_TRIPS
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Batch, ReportTasks, TaskReport
 from meshswarm.store.lookups.standby import volume_group_of
@@ -45,6 +46,7 @@ class Cluster(FakeClient):
         self.copy_state, self.age_ms, self.takes_snapshots = CopyState.WHOLE, 0, True
         self.lagging = set()
         """The nodes whose mirrored copies do not get in sync."""
+        self.round_trip_ms = 0.2
         self.started = []
         """The service, the image and the epoch of the first set for each task that has started."""
         self.sights = {}
@@ -179,6 +181,8 @@ class _Agent:
     async def call(self, method, body, *, timeout_s):
         if method == LIST_KEPT:
             return Reply(None, (codec.encode([]),))
+        if method == ROUND_TRIPS:
+            return Reply(dict.fromkeys(body, self.cluster.round_trip_ms))
         if method == LOOK:
             return Reply(None, (codec.encode(self.cluster.sights.get(self.name, Sight())),))
         if method == messages.STATUS:

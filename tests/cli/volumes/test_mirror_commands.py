@@ -2,6 +2,7 @@
 
 from meshswarm.model.standby import PoolFacts
 from meshswarm.reports.problems.listing import problems_in
+from tests.cli.volumes.standby_cluster import DB
 
 
 def said(cluster, line):
@@ -31,6 +32,16 @@ def test_a_copy_that_is_not_in_sync_takes_over_only_by_hand(mirrored):
     assert "of writes; if n1 returns, it retains them" in said(mirrored, "volume takeover t_data")
     assert 0 == mirrored.run("volume takeover t_data -y"), mirrored.err
     assert "n2" == mirrored.primary
+
+
+def test_a_plan_says_what_a_far_standby_costs(cluster):
+    cluster.let_mirror()
+    assert 0 == cluster.deploy("plan", db=DB), cluster.err
+    assert "round trip" not in cluster.err
+    cluster.round_trip_ms = 12.3
+    cluster.deploy("plan", db=DB)
+    cost = "each commit to t_data waits 12 ms for one round trip from n1 to its standby on n2"
+    assert cost in cluster.err
 
 
 def test_a_move_names_what_its_target_lacks_for_the_mirror(mirrored):
