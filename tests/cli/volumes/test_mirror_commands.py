@@ -10,17 +10,15 @@ def said(cluster, line):
     return " ".join(f"{cluster.out} {cluster.err}".split())
 
 
-def test_a_takeover_without_loss_is_history_and_no_problem(mirrored):
+def test_a_takeover_without_loss_is_history_and_no_problem(mirrored, monkeypatch):
+    monkeypatch.setattr("meshswarm.cli.services.why.now_ms", lambda: mirrored.view.clock_ms)
     mirrored.down = {"n1"}
     mirrored.settle()
     assert "n2 has taken t_data over from n1, without loss" in said(mirrored, "why t_db")
     assert "n3 in sync; taken over from n1 without loss" in said(mirrored, "volume ls -o wide")
     assert "the last one lost nothing" in said(mirrored, "volume takeover t_data --back -y")
-    assert not any(x.code.label in ("taken_over", "writes_lost") for x in problems(mirrored))
-
-
-def problems(cluster):
-    return problems_in(cluster.view, cluster.view.clock_ms)
+    problems = problems_in(mirrored.view, mirrored.view.clock_ms)
+    assert [] == [problem for problem in problems if problem.code.check == "standby"]
 
 
 def test_a_copy_that_is_not_in_sync_takes_over_only_by_hand(mirrored):

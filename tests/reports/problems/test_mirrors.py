@@ -32,7 +32,7 @@ def test_a_copy_in_sync_has_no_lag_and_needs_no_larger_limit():
 
 def test_a_catch_up_is_a_note_then_a_warning_and_at_last_an_alert():
     world = out_of_sync(mirrored())
-    assert ["b catching up, 3 MiB received"] == lines(world)
+    assert ["b catching up, 3.0 MiB received"] == lines(world)
     steps = [x for ms in (0, CATCH_UP_MS, LONG_CATCH_UP_MS) for x in found(world, ms)]
     expected = [(NOTE, False), (WARNING, False), (WARNING, True)]
     assert expected == [(step.severity, bool(step.alert)) for step in steps]
