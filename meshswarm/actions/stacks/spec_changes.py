@@ -102,7 +102,6 @@ def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, objec
     if path == ("standby",) and part is not None:
         written = evolve(part, allows_loss=False)  # it only says that the file has `max_loss`
         unusual = {key: now for key, _, now in _differing(StandbyPolicy(), written, path)}
-        unusual |= {(*path, "max_loss_s"): part.max_loss_s} if part.allows_loss else {}
         return {**({path: "postgres"} if part.streams else unusual), (*path, "copies"): part.copies}
     if path == ("labels", PROTECTION):
         return {("x-meshswarm", "standby"): part}
@@ -162,6 +161,8 @@ def _change(path: Path, old: object, new: object) -> SpecChange:
             return SpecChange(field=f"environment {name}", verb=verb)
         case (first, name) if first == FILES:
             return SpecChange(field=name, verb=verb)
+        case ("standby", "allows_loss"):
+            return SpecChange(field="max_loss", verb="added" if new else "removed")
         case _ if path == JOINT:
             return SpecChange(field="the stack's volume group", verb="added" if new else "removed")
         case ("task", *keys) | keys:

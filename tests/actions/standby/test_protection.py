@@ -17,7 +17,7 @@ from meshswarm.store.commands import PutService, PutStack, RemoveStack
 from meshswarm.store.topics.cluster import SetDefaults
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_joins import World
-from tests.support.standby_world import MIRRORING, A, B, C
+from tests.support.standby_world import MIRRORING, A, B, C, mirroring
 
 AUTO = "x-meshswarm: {standby: auto}"
 DB = "image: postgres:17, volumes: ['rows:/var/lib/postgresql/data']"
@@ -81,8 +81,8 @@ def test_postgres_is_mirrored_where_the_hosts_can_do_that():
 
 
 def test_postgres_streams_if_it_could_get_snapshots_and_then_keeps_its_stream():
-    shop = Shop(nodes=(*MIRRORING[:2], C)).up(db=DB)
-    describe(shop, C, volume_pool=PoolFacts(mirror_obstacle=""), wire=MIRRORING[2].description.wire)
+    shop = Shop(nodes=(*MIRRORING[:2], mirroring(C, 3, "the kernel lacks XFS"))).up(db=DB)
+    describe(shop, C, volume_pool=PoolFacts(mirror_obstacle=""))
     assert {"db": "postgres"} == shop.up(db=DB).kinds()
 
 
@@ -102,7 +102,7 @@ def test_a_written_limit_is_a_change_of_a_mirrored_group_even_at_one_minute():
     before = shop.view.service_named("shop_web").spec
     shop.up("", web=keyed(WEB, "true, max_loss: 1m"))
     (change,) = changes_of(before, shop.view.service_named("shop_web").spec, {})
-    assert ("max_loss" in str(change), 60) == (True, shop.row.max_loss_s)
+    assert ("max_loss added", 60) == (str(change), shop.row.max_loss_s)
 
 
 def test_postgres_that_cannot_stream_gets_snapshots():
