@@ -38,6 +38,15 @@ def in_order[M: Named](managers: Sequence[M], own: NodeId) -> tuple[M, ...]:
     return tuple(sorted(managers, key=lambda peer: (peer.id != own, digest_id(own, peer.id))))
 
 
+def next_to_try[M: Named](managers: Sequence[M], failures: int, served: NodeId | None) -> M:
+    """Return the manager for the next attempt. The end of the last session is the first failure.
+
+    The manager of that session may be lost, and is tried after all others. An attempt at it takes
+    seconds, in which the leases of tasks could run out.
+    """
+    return sorted(managers, key=lambda peer: peer.id != served)[failures % len(managers)]
+
+
 def pause_s(failures: int, managers: int, chance: float) -> float:
     """Return the seconds before the next attempt: none within a round, then 0.1, doubling up to 2.
 

@@ -251,15 +251,15 @@ class Session:
     async def _keep_open(self) -> None:
         failures = 0
         refused_at: float | None = None
+        served: NodeId | None = None
         logged: dict[str, str] = {}
         while True:
-            manager = self._managers[failures % len(self._managers)]
+            manager = manager_choice.next_to_try(self._managers, failures, served)
             try:
                 if failures >= len(self._managers):
                     await self._endpoint.link(manager).ready(RECONNECT_S)
                 async for change in self._changes(manager):
-                    failures = 0
-                    refused_at = None
+                    failures, refused_at, served = 0, None, manager.id
                     logged.clear()
                     self._on_change(change)
             except Conflict:

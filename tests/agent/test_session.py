@@ -218,6 +218,18 @@ async def test_a_silent_manager_is_left_for_the_next_and_no_task_is_touched(tmp_
         assert 0 == verbs.count("stop")
 
 
+async def test_a_silent_manager_is_tried_last_wherever_it_stands_in_the_order(
+    tmp_path: Path,
+) -> None:
+    async with world(tmp_path, "m1", "m2", "m3") as here:
+        for _ in range(3):
+            await until(lambda: (now := here.serving()) and now.answers_heartbeats)
+            for manager in here.managers:
+                manager.answers_heartbeats = manager is not here.serving()
+        await until(lambda: (now := here.serving()) and now.answers_heartbeats)
+        assert 4 == sum(len(manager.registered) for manager in here.managers)
+
+
 async def test_an_agent_that_is_asked_for_sends_a_heartbeat_at_once(tmp_path: Path) -> None:
     rarely = AgentSettings(runtimes=(), beat_ms=60_000)
     async with world(tmp_path, "m1", settings=rarely) as here:

@@ -35,6 +35,9 @@ log = logging.getLogger(__name__)
 AGAIN_S, HURRY_S = 5.0, 0.25
 """The longest time between two steps: usually, and while the mirror waits for the log."""
 
+REPORT_S = 1.0
+"""The time after which a report is repeated. Its manager may have been lost with the standby."""
+
 CUT_OFF_MS = 120_000
 """How long writes wait if the fault is probably this host's. The standby takes over meanwhile."""
 
@@ -242,7 +245,8 @@ class MirrorPrimaries:
             return False
         if named >= roles.synchronous or not await self._is_at_fault(tenure):
             report = ReportMirror(id=row.id, node_id=self._me, round=roles.round, synchronous=())
-            await self._propose(evolve(report, synchronous=tuple(sorted(named))))
+            report = evolve(report, synchronous=tuple(sorted(named)))
+            await wait_at_most(REPORT_S, self._propose(report))
         return True
 
     async def _is_at_fault(self, tenure: _Tenure) -> bool:
