@@ -1,18 +1,21 @@
 """Check the invariants of a volume group after any sequence of commands, sensible or not."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from meshswarm.features.standby.agent.mirrored.mirrors import roles_of
 from meshswarm.model.standby import Change, CopyState, TakeoverKind, VolumeGroup
 from meshswarm.store.command_text import MAX_LENGTH, in_words
 from meshswarm.store.commands import Command, decode_command, encode_command
+from meshswarm.store.lookups.mirrors import may_go_alone, refuses_epoch
 from meshswarm.store.topics import standby as standby_commands
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.builders import commit
-from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld
+from tests.support.standby_world import MIRRORING, TWO_COPIES, A, B, C, StandbyWorld
 
-AT_REST = StandbyWorld.with_db(TWO_COPIES).view
+AT_REST = [StandbyWorld.with_db(TWO_COPIES, nodes).view for nodes in ((), MIRRORING)]
 
 
 def _commands(row: VolumeGroup) -> tuple[st.SearchStrategy[Command], ...]:
@@ -27,7 +30,15 @@ def _commands(row: VolumeGroup) -> tuple[st.SearchStrategy[Command], ...]:
     )
     changes = st.dictionaries(st.sampled_from(["data", "wal"]), st.sampled_from(Change))
     report = {"id": key, "node_id": nodes, "revision": revision, "takeover": number}
+    last_round = row.mirror.round if row.mirror else 0
     return (
+        st.builds(
+            standby_commands.ReportMirror,
+            id=key,
+            node_id=nodes,
+            round=st.sampled_from([last_round, last_round, last_round - 1]),
+            synchronous=st.lists(nodes, max_size=2).map(tuple),
+        ),
         st.builds(
             standby_commands.BeginTakeover, id=key, kind=st.sampled_from(TakeoverKind), target=nodes
         ),
@@ -56,7 +67,7 @@ def _commands(row: VolumeGroup) -> tuple[st.SearchStrategy[Command], ...]:
             id=key,
             node_id=nodes,
             policy=st.just(row.policy),
-            services=st.just(row.services),
+            services=st.sampled_from([("db",), ("db",), ()]),
             changes=changes,
         ),
         st.builds(ForgetVolumes, node_id=nodes, names=st.just(("data",)), force=st.booleans()),
@@ -77,9 +88,27 @@ def _check(before: VolumeGroup, after: VolumeGroup) -> None:
         assert (before.epoch + 1, candidate.offer.snapshot) == (after.epoch, after.base)
 
 
-@given(st.data())
-def test_any_commands_leave_a_sound_set(data: st.DataObject) -> None:
-    view, (key,) = AT_REST, AT_REST.volume_sets
+def _check_mirror(before: VolumeGroup, after: VolumeGroup, command: Command) -> None:
+    old, new = roles_of(before), roles_of(after)
+    assert new == old or new.round > old.round
+    assert new.synchronous <= new.standbys
+    assert new.synchronous.isdisjoint(after.mirror.withdrawn_ms)
+    if new.synchronous - old.synchronous:
+        assert isinstance(command, standby_commands.ReportMirror)
+        assert (before.primary, old.round) == (command.node_id, command.round)
+        assert not refuses_epoch(before)
+    if new.epoch > old.epoch or (may_go_alone(before) and not may_go_alone(after)):
+        assert not new.synchronous
+    for standby in after.standbys:
+        assert standby.state is not CopyState.WHOLE or standby.node_id in new.synchronous
+    if new.epoch > old.epoch and before.is_lost and before.started_epoch == before.epoch:
+        assert after.last_switch.lost_ms != 0 or after.primary in old.synchronous
+
+
+@pytest.mark.parametrize("start", AT_REST, ids=["snapshots", "mirror"])
+@given(data=st.data())
+def test_any_commands_leave_a_sound_set(start, data: st.DataObject) -> None:
+    view, (key,) = start, start.volume_sets
     for _ in range(data.draw(st.integers(10, 40), label="steps")):
         kinds = _commands(before := view.volume_sets[key])
         command = data.draw(kinds[data.draw(st.sampled_from(range(len(kinds))), label="kind")])
@@ -92,4 +121,6 @@ def test_any_commands_leave_a_sound_set(data: st.DataObject) -> None:
         elif key not in view.volume_sets:
             break
         _check(before, view.volume_sets[key])
+        if before.mirror is not None:
+            _check_mirror(before, view.volume_sets[key], command)
     assert decode_view(encode_view(view)) == view

@@ -286,7 +286,7 @@ def is_unused(view: View, row: VolumeGroup) -> bool:
 
 def _is_new(row: VolumeGroup, standby: Standby, now_ms: int) -> bool:
     """Return whether the copy is in sync, or was so within half of `max_loss`."""
-    if not row.max_loss_s:
+    if standby.node_id in row.synchronous or not row.max_loss_s:
         return standby.node_id in row.synchronous
     is_recent = now_ms - standby.since_ms < 1_000 * row.max_loss_s / 2
     return standby.state is CopyState.WHOLE or (standby.state is CopyState.BEHIND and is_recent)

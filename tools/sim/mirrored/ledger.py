@@ -42,6 +42,8 @@ class MirrorLedger(Ledger):
         """The data that has taken over from each epoch that has ended without a loss."""
         self._owed: dict[tuple[str, int], Data] = {}
         """The synced writes of each epoch that was given up. Some node must retain them."""
+        self._restored_ms: dict[str, int] = {}
+        """When each group last returned to earlier data, unless a loss has followed."""
         self._stranded: set[tuple[str, str]] = set()
 
     # --- images -----------------------------------------------------------------------------------
@@ -102,6 +104,8 @@ class MirrorLedger(Ledger):
         elif row is not None:
             for name in data.keys() & set(row.names):
                 new = data[name][len(self.confirmed.get(name, ())) :]
+                if new and new[0] < self._restored_ms.get(row.id, 0):
+                    raise Violation(f"{name} has writes that its restore should have undone")
                 self._synced_ms |= dict.fromkeys(new, now_ms)
                 self.confirmed[name] = (*self.confirmed.get(name, ()), *new)
             self._check_synchronous(row)
@@ -142,10 +146,10 @@ class MirrorLedger(Ledger):
             return
         if not is_restore:
             self._check_allowed(old, switch, base)
-        if old.started_epoch == old.epoch:  # otherwise no task has written in it
-            self._owed[old.id, old.epoch] = synced
-        else:
-            self._owed[old.id, old.epoch] = {}
+        self._restored_ms[old.id] = source.clock.now_ms if is_restore else 0
+        # No task writes before its epoch is set up, and a restore may not have happened by then.
+        is_unused = old.started_epoch < old.epoch and (old.id, old.epoch - 1) in self._owed
+        self._owed[old.id, old.epoch] = {} if is_unused else synced
         self.confirmed |= {name: base.get(name, ()) for name in new.names}
 
     def _earlier_data(self, row: VolumeGroup) -> Data:

@@ -41,6 +41,9 @@ REPORT_S = 1.0
 CUT_OFF_MS = 120_000
 """How long writes wait if the fault is probably this host's. The standby takes over meanwhile."""
 
+FAILED_MS = 60_000
+"""How long a primary whose disk has failed waits for a takeover, before it tries the disk again."""
+
 
 @define
 class _Tenure:
@@ -56,6 +59,8 @@ class _Tenure:
     """The row's snapshots when all others were last deleted."""
     overdue_ms: int | None = None
     """Since when the mirror has asked for a withdrawal."""
+    failed_ms: int | None = None
+    """When this process first saw that the disk has ended the mirror's work."""
     news: asyncio.Event = Factory(asyncio.Event)
     turn: asyncio.Lock = Factory(asyncio.Lock)
     """Is held while `epoch` changes."""
@@ -150,7 +155,7 @@ class MirrorPrimaries:
             status = (await mirrors.look(row.id)).mirror
             if status.data_epoch > row.epoch:
                 raise Conflict(AHEAD)
-            if status.has_failed and not row.synchronous:  # no standby can help, so try again
+            if self._must_try_disk(row, tenure, status):
                 await mirrors.unmount(row.id)
                 await mirrors.close(row.id)
             if status.data_epoch < row.epoch:
@@ -169,6 +174,18 @@ class MirrorPrimaries:
         if way_back and report.mirror.data_epoch == row.epoch:
             await mirrors.discard_retained(way_back)
         return report
+
+    def _must_try_disk(self, row: VolumeGroup, tenure: _Tenure, status: MirrorStatus) -> bool:
+        """Return whether the disk has failed, and no standby can take over or has done so in time.
+
+        A failed mirror withdraws no standby, so a synchronous one may well be down.
+        """
+        if not status.has_failed:
+            tenure.failed_ms = None
+            return False
+        if tenure.failed_ms is None:
+            tenure.failed_ms = self._boot_ms()
+        return not row.synchronous or self._boot_ms() - tenure.failed_ms >= FAILED_MS
 
     async def _revert(
         self, row: VolumeGroup, status: MirrorStatus, *, retains: bool
