@@ -151,14 +151,10 @@ def test_only_the_stacks_own_verdict_that_it_survives_is_a_promise(outcome, stac
         ),
         ({"promised": Promise(outage_s=None, loss_s=2)}, ["had no verdict that it survives"]),
         ({"writes": None}, ["could not be read"]),
-        ({"writes": Writes(confirmed=9, without_file=1)}, ["lists uploads without their file: 1"]),
+        ({"writes": Writes(confirmed=9, unsynced=1, without_file=1)}, []),
         (
-            {"writes": Writes(confirmed=9, lost=1, lost_s=2.1)},
-            ["lost the writes of 2.1 s; 2 s were allowed"],
-        ),
-        (
-            {"promised": None, "writes": Writes(confirmed=9, lost=1)},
-            ["lost the writes of 0.0 s; 0 s were allowed"],
+            {"writes": Writes(confirmed=9, lost=1, lost_s=0.1)},
+            ["lost synced writes: 1, within 0.1 s"],
         ),
     ],
 )
@@ -167,7 +163,7 @@ def test_a_cut_breaks_the_promise_in_each_of_these_ways(changes, expected):
         step="cut a",
         app="wp",
         back_s=30,
-        writes=Writes(confirmed=9, lost=3, lost_s=2),
+        writes=Writes(confirmed=9),
         promised=Promise(outage_s=15, loss_s=2),
         is_judged=True,
     )
@@ -179,6 +175,14 @@ def test_a_planned_step_may_take_time_but_no_request():
     step = Measure(step="restart", app="wp", back_s=40, writes=Writes(confirmed=9), is_planned=True)
     assert [] == breaches([step])
     assert ["restart: wp failed requests: 2"] == breaches([evolve(step, failed={"502": 2})])
+    unsynced = evolve(step, writes=Writes(confirmed=9, unsynced=1, without_file=2))
+    said = ["lost unsynced writes: 1", "lists uploads without their file: 2"]
+    assert [f"restart: wp {text}" for text in said] == breaches([unsynced])
+
+
+def test_an_upload_whose_row_has_survived_was_not_synced():
+    found = ledger_of(POST, UPLOAD, OTHER_UPLOAD).judge({UPLOAD: None})
+    assert {POST, OTHER_UPLOAD} == found.lost_rows.keys()
 
 
 def test_the_table_has_a_line_for_each_app_and_step():
@@ -189,7 +193,7 @@ def test_the_table_has_a_line_for_each_app_and_step():
         hit=("db",),
         failed={"502": 30, "TimeoutError": 1},
         writes=Writes(confirmed=50, lost=3, lost_s=1.25, without_file=1),
-        promised=Promise(outage_s=16, loss_s=15),
+        promised=Promise(outage_s=16),
         reported=Report(loss_s=13, problems=("wp_db works again",)),
         memory_bytes={"b": 200 << 20},
     )
@@ -200,9 +204,9 @@ def test_the_table_has_a_line_for_each_app_and_step():
     ]
     lines = [" ".join(line.split()) for line in table(measures).splitlines()]
     assert lines[1:] == [
-        "deploy wp 5 - 5.0 s - - - - - - exit 0, 0 problems",
-        "cut a wp - db 21 s 50 3 (1.2 s) 1 - 31 out 16 s, loss 15 s loss 13 s, 1 problem b 200 [1]",
-        "git - - DOWN - - - - - - - [2]",
+        "deploy wp 5 - 5.0 s - - - - - - - exit 0, 0 problems",
+        "cut a wp - db 21 s 50 3 (1.2 s) 0 1 - 31 out 16 s loss 13 s, 1 problem b 200 [1]",
+        "git - - DOWN - - - - - - - - [2]",
         "",
         "[1] failed: 30 x 502, 1 x TimeoutError",
         "[2] given up",

@@ -1,7 +1,7 @@
 """Take real apps through a life on three servers, and print what their users saw. Takes root.
 
-The exit code is 1 if, after a power cut, an app stays down, lists an upload without its file, or
-loses more writes or time than its verdict allows. It is also 1 if a request fails or a write is
+The exit code is 1 if an app stays down or loses a synced write after a fault of a host, or takes
+longer after a power cut than its verdict allows. It is also 1 if a request fails or a write is
 lost in a release, a restart or a drain. The other steps are only measured.
 """
 

@@ -1,13 +1,14 @@
 """Use each app through its own pages and API: install it, write to it, and read everything back."""
 
 import base64
+import copy
 import itertools
 import re
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import PurePosixPath
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Self
 from urllib.parse import urlsplit
 
 from tools.apps.browser import Browser, RequestFailed
@@ -32,6 +33,12 @@ class Client(ABC):
     def __init__(self, browser: Browser) -> None:
         self._browser = browser
         self._login: dict[str, str] = {}
+
+    def through(self, address: str) -> Self:
+        """Return a client with the same login, which connects to this address."""
+        other = copy.copy(self)
+        other._browser = Browser(self._browser.url, address)
+        return other
 
     def answers(self, path: str = "/") -> bool:
         """Return whether the app serves this page, or redirects to another."""

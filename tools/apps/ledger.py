@@ -48,6 +48,15 @@ class Verdict:
     without_file: frozenset[Item]
     """Uploads, confirmed or not, that the app lists although their file is missing or damaged."""
 
+    @property
+    def lost_rows(self) -> dict[Item, float]:
+        """Return the lost writes that a database had synced. The apps sync no upload or commit."""
+        return {
+            item: at_s
+            for item, at_s in self.lost.items()
+            if item.kind is not Kind.COMMIT and item not in self.without_file
+        }
+
 
 class Ledger:
     """The confirmed writes of one app. Each loss is part of one verdict only."""

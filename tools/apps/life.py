@@ -13,6 +13,7 @@ from attrs import evolve, frozen
 
 from tools.apps import claims
 from tools.apps.bench import Bench, side_by_side
+from tools.apps.blows import BLOWS, busiest
 from tools.apps.catalog import ADDED_FILE, VENDOR_FILE, App, lines_added
 from tools.apps.ledger import Item
 from tools.apps.measures import Measure, Promise
@@ -24,7 +25,7 @@ from tools.rig.servers.kept import RELEASES
 from tools.rig.servers.server import LAPTOP
 
 CUTS = {f"cut-{host}": host for host in RELEASES}
-STEPS = ("deploy", *CUTS, "release", "restart", "bad-release", "drain", "backup", "restore")
+STEPS = ("deploy", *CUTS, *BLOWS, "release", "restart", "bad-release", "drain", "backup", "restore")
 """All steps in their order. Each needs `deploy`, and `restore` needs `backup`."""
 
 BUILT = "    image: wordpress-built\n    build: {context: ., network: none}\n"
@@ -63,6 +64,7 @@ class Life:
         steps: dict[str, Callable[[], None]] = {
             "deploy": self._deploy,
             "cuts": lambda: self._cut_each([CUTS[x] for x in CUTS if x in chosen], runs),
+            **{name: partial(self._strike, name) for name in BLOWS},
             "release": lambda: self._release("release", lambda app: app.next_image),
             "restart": self._restart,
             "bad-release": lambda: self._release("bad release", lambda app: app.bad_image),
@@ -225,6 +227,16 @@ class Life:
         watch = self._observer.watch
         watch(judged(title=f"cut {host}{suffix}", host=host, foresee=foresee, happen=cut))
         watch(judged(title=f"{host} returns{suffix}", happen=switch_on))
+
+    def _strike(self, name: str) -> None:
+        """Let one of the `BLOWS` strike. The apps must return with their data, at any pace."""
+        bench, host = self._bench, busiest(self._bench)
+
+        def happen() -> dict[App, Outcome]:
+            BLOWS[name](bench, self._observer, host)
+            return self._for_all(Outcome(notes=self._await_standbys()))
+
+        self._observer.watch(Event(title=name, host=host, happen=happen, is_judged=True))
 
     def _drain_each(self) -> None:
         """Drain hosts until each app has moved. The holder of the floating address goes first."""

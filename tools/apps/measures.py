@@ -44,9 +44,11 @@ class Writes:
 
     confirmed: int
     lost: int = 0
-    """Writes of this or an earlier step that the app no longer has."""
+    """Synced writes of this or an earlier step that the app no longer has."""
     lost_s: float = 0.0
     """The time from the oldest of them to the step's event, or to the newest if that is later."""
+    unsynced: int = 0
+    """Further lost writes, which the app had confirmed without a sync."""
     without_file: int = 0
     """Uploads that the app newly lists without their file."""
     mails_lost: int | None = None
@@ -88,7 +90,7 @@ def breaches(measures: Sequence[Measure]) -> list[str]:
     for measure in measures:
         if measure.is_judged or measure.is_planned:
             own = (
-                _of_time(measure, starts_s[measure.app])
+                _of_time(measure, starts_s.get(measure.app, 0))
                 if measure.is_judged
                 else _of_requests(measure)
             )
@@ -103,6 +105,10 @@ def _of_requests(measure: Measure) -> Iterator[str]:
         yield "did not return by itself"
     if measure.failed:
         yield f"failed requests: {sum(measure.failed.values())}"
+    if measure.writes and measure.writes.unsynced:
+        yield f"lost unsynced writes: {measure.writes.unsynced}"
+    if measure.writes and measure.writes.without_file:
+        yield f"lists uploads without their file: {measure.writes.without_file}"
     if measure.reported and measure.reported.exit_code:
         yield f"got exit code {measure.reported.exit_code} from the command"
 
@@ -121,17 +127,13 @@ def _of_time(measure: Measure, start_s: float) -> Iterator[str]:
 def _of_data(measure: Measure) -> Iterator[str]:
     if measure.writes is None:
         yield "could not be read"
-        return
-    if measure.writes.without_file:
-        yield f"lists uploads without their file: {measure.writes.without_file}"
-    loss_s = (measure.promised and measure.promised.loss_s) or 0
-    if measure.writes.lost and (measure.writes.lost_s > loss_s or not loss_s):
-        yield f"lost the writes of {measure.writes.lost_s:.1f} s; {loss_s:.0f} s were allowed"
+    elif measure.writes.lost:
+        yield f"lost synced writes: {measure.writes.lost}, within {measure.writes.lost_s:.1f} s"
 
 
 HEADINGS = (
-    *("STEP", "APP", "LINES", "HIT", "WORKS AFTER", "WRITES", "LOST", "NO FILE", "NO MAIL"),
-    *("FAILED", "PROMISED", "REPORTED", "MEMORY MiB", "NOTE"),
+    *("STEP", "APP", "LINES", "HIT", "WORKS AFTER", "WRITES", "LOST", "UNSYNCED", "NO FILE"),
+    *("NO MAIL", "FAILED", "PROMISED", "REPORTED", "MEMORY MiB", "NOTE"),
 )
 
 
@@ -167,9 +169,10 @@ def _cells(measure: Measure) -> tuple[str, ...]:
 
 def _writes(writes: Writes | None) -> tuple[str, ...]:
     if writes is None:
-        return ("-",) * 4
+        return ("-",) * 5
     lost = f"{writes.lost} ({_seconds(writes.lost_s)})" if writes.lost else "0"
-    return str(writes.confirmed), lost, str(writes.without_file), _count(writes.mails_lost)
+    others = (writes.unsynced, writes.without_file, writes.mails_lost)
+    return str(writes.confirmed), lost, *map(_count, others)
 
 
 def _promise(promise: Promise) -> str:

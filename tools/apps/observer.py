@@ -4,6 +4,7 @@ import json
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime
 
 from attrs import evolve, field, frozen
@@ -130,6 +131,20 @@ class Observer:
             for measure, mails in self._measures
         ]
 
+    @contextmanager
+    def visiting(self, address: str) -> Iterator[None]:
+        """Let further visitors write through this address. Only their confirmed writes count."""
+        others = [self.visitors[app].through(address) for app in self.living]
+        try:
+            for visitors in others:
+                visitors.start()
+            yield
+        finally:
+            for visitors in others:
+                visitors.stop()
+        for visitors in others:
+            visitors.finish()
+
     # --- the outage -------------------------------------------------------------------------------
 
     def _await_return(self, event: Event, app: App, began_s: float, ended_s: float) -> Measure:
@@ -215,10 +230,11 @@ class Observer:
         for fate, items in (("lost", verdict.lost), ("no file", verdict.without_file)):
             for item in sorted(items):
                 self._bench.log(f"{app.name}: {fate}: {item.kind} {item.name}")
-        moments = [began_s, *verdict.lost.values()]  # a cut itself takes a moment
+        moments = [began_s, *verdict.lost_rows.values()]  # a cut itself takes a moment
         writes = Writes(
             confirmed=confirmed,
-            lost=len(verdict.lost),
+            lost=len(verdict.lost_rows),
+            unsynced=len(verdict.lost) - len(verdict.lost_rows),
             lost_s=max(moments) - min(moments),
             without_file=len(verdict.without_file),
         )

@@ -45,6 +45,12 @@ class Visitors:
         self._threads = ThreadPoolExecutor(int(4 * ANSWER_S / OVERLAP_S))
         self._running: list[Future[None]] = []
 
+    def through(self, address: str) -> Visitors:
+        """Return other visitors with the same login and ledger, who connect to this address."""
+        others = Visitors(self.client.through(address), self._mailbox)
+        others.ledger = self.ledger
+        return others
+
     def start(self) -> None:
         """Begin a new list of visits."""
         self.visits = []

@@ -10,8 +10,8 @@ import os
 import struct
 import subprocess
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tools.rig.debian import call
@@ -152,6 +152,23 @@ class Server:
         if self._first_process():
             self._stop_disk()
         self._clear_remains()
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Let none of its processes run during the block, and no packet reach or leave it."""
+        groups = (top / self._rig.group / self.name for top in own_groups())
+        files = [file for group in groups for file in group.glob("freezer.state")]
+        words = ("FROZEN", "THAWED") if files else ("1", "0")
+        file = (
+            files[0] if files else own_groups()[0] / self._rig.group / self.name / "cgroup.freeze"
+        )
+        self._rig.unplug(self.name)
+        file.write_text(words[0])
+        try:
+            yield
+        finally:
+            file.write_text(words[1])
+            self._rig.plug(self.name)
 
     def shut_down(self) -> None:
         """Shut it down in order, and return when it is off."""
