@@ -5,7 +5,6 @@ the longest hang. All rows are marked `long`, but for one of each way in which a
 """
 
 import logging
-import re
 import shutil
 import subprocess
 import sys
@@ -58,17 +57,14 @@ volumes:
   data:
 """
 
-POOL = "/var/lib/meshswarm-volumes/*/pool"
+POOL = "/var/lib/meshswarm-volumes/*-mirror/pool"
+FILE = f"{POOL}/images.xfs"
 SIGNAL = "systemctl kill --kill-who=main --signal"
 START_ENGINE = "systemctl reset-failed; systemctl start docker"
 LEAVING = "fallocate -l $(($(stat -fc '%a * %S' .) - {}))"
 """Creates a file that leaves this many bytes free. On a low disk, the pool cannot grow."""
 
-FAILING_SEND = """#!/bin/sh
-[ "$2" = send ] || exec /btrfs "$@"
-echo "ERROR: send ioctl failed with -5: Input/output error" >&2; exit 1"""
-"""A pool that half works does this only now and then: it takes snapshots, but cannot read them."""
-
+KILL_MIRROR = "pkill -KILL -f agent[.]mirror[.]process"
 REBOOT = "reboot"
 
 
@@ -90,7 +86,6 @@ class Row:
 
     harm: str
     cure: str
-    loses: bool = False
     moves_web: bool = False
 
 
@@ -98,28 +93,19 @@ MOVING = {
     "engine stopped": Row("systemctl stop docker docker.socket", START_ENGINE, moves_web=True),
     "node stopped": Row("systemctl stop meshswarm", "systemctl start meshswarm"),
     "overlay cut": Row(dropping(f"udp dport {VXLAN_PORT}"), PASSING, moves_web=True),
+    "node frozen": Row(f"{SIGNAL} STOP meshswarm", "true"),
+    "restart fails": Row(
+        "echo typo >> /etc/meshswarm/node.toml; ! systemctl restart meshswarm",
+        "sed -i /^typo/d /etc/meshswarm/node.toml; systemctl start meshswarm",
+    ),
     "pool with I/O errors": Row(
         # A write between the two commands extends the file again, and the disk then half works.
-        f"loop=$(losetup -nO NAME -j {POOL}.img); "
+        f"loop=$(losetup -nO NAME -j {FILE}); "
         "until [ $(blockdev --getsize64 $loop) = 1048576 ]; "
-        f"do truncate -s 1M {POOL}.img; losetup -c $loop; done",
+        f"do truncate -s 1M {FILE}; losetup -c $loop; done",
         REBOOT,
-        loses=True,
     ),
-    "pool that half works": Row(
-        f"truncate -s 1M {POOL}.img; sleep 0.4; losetup -c $(losetup -nO NAME -j {POOL}.img)",
-        REBOOT,
-        loses=True,
-    ),
-    "pool unreadable": Row(
-        "cp /usr/bin/btrfs /btrfs; "
-        f"echo '{FAILING_SEND}' > /failing; chmod +x /failing; mv /failing /usr/bin/btrfs",
-        "mv /btrfs /usr/bin/btrfs; systemctl restart meshswarm",
-        loses=True,
-    ),
-    "pool emptied": Row(
-        f"cd {POOL}; mv sets gone; systemctl restart meshswarm", REBOOT, loses=True
-    ),
+    "pool emptied": Row(f"mv {FILE} /gone; {KILL_MIRROR}", REBOOT),
     "engine hangs": Row(f"{SIGNAL} STOP docker", f"{SIGNAL} CONT docker", moves_web=True),
     "engine crashes": Row(
         repeating(f"{SIGNAL} KILL docker; sleep 1; {START_ENGINE}; sleep 3"),
@@ -130,19 +116,18 @@ MOVING = {
         "fallocate -l 1T /full || cat /dev/zero >> /full || true", "rm /full", moves_web=True
     ),
     "pool full": Row(
-        f"{LEAVING.format(10**9)} /full; cd {POOL}; {LEAVING.format(10**7)} full",
-        f"rm /full {POOL}/full",
+        f"{LEAVING.format(10**9)} /full; cd {POOL}/sets/*/live; {LEAVING.format(10**7)} full",
+        f"rm -f /full {POOL}/sets/*/live/full",
     ),
     "task fails": Row(repeating("pkill -KILL -x postgres; sleep 0.1"), ENDING),
-    "power cut": Row("", REBOOT, loses=True, moves_web=True),
-    "link lossy": Row(dropping("numgen random mod 3 0"), PASSING, loses=True, moves_web=True),
+    "power cut": Row("", REBOOT, moves_web=True),
+    "link lossy": Row(dropping("numgen random mod 3 0"), PASSING, moves_web=True),
     "link flaps": Row(
         repeating(
             "iptables -I INPUT -j DROP; iptables -I OUTPUT -j DROP; sleep 7; "
             "iptables -D INPUT -j DROP; iptables -D OUTPUT -j DROP; sleep 8"
         ),
         f"{ENDING}; iptables -D INPUT -j DROP && iptables -D OUTPUT -j DROP || true",
-        loses=True,
     ),
 }
 
@@ -150,16 +135,12 @@ LIVE_RESTORE = """sed -i '{}' /etc/docker/daemon.json; systemctl reload docker; 
 """A node reads the engine's settings every 30 s. A reload ignores a key that was only removed."""
 
 STAYING = {
-    "node frozen": Row(f"{SIGNAL} STOP meshswarm; sleep 25", "true"),
+    "mirror killed": Row(f"{KILL_MIRROR}; sleep 15", "true"),
     "engine restarted": Row("systemctl restart docker; sleep 15", "true"),
     "live-restore": Row(
         LIVE_RESTORE.format('s/^{/{"live-restore":true,/')
         + "; systemctl stop docker docker.socket; sleep 35",
         START_ENGINE,
-    ),
-    "restart fails": Row(
-        "echo typo >> /etc/meshswarm/node.toml; ! systemctl restart meshswarm; sleep 80",
-        "sed -i /^typo/d /etc/meshswarm/node.toml; systemctl start meshswarm",
     ),
 }
 
@@ -168,6 +149,7 @@ NOT_LONG = (
     "node stopped",
     "pool with I/O errors",
     "node frozen",
+    "mirror killed",
 )
 
 
@@ -260,17 +242,12 @@ def outage_s(writer):
     return max(b.confirmed_s - a.confirmed_s for a, b in pairwise(writer.confirmed))
 
 
-def stated_loss_s(site):
-    (figure, unit), *_ = re.findall(r"at most ([\d.]+) (m?s) of", site.meshswarm("why", "t_db"))
-    return float(figure) / (1_000 if unit == "ms" else 1)
-
-
 def cure(site, unhealthy, row):
     if row.cure != REBOOT:
         unhealthy.run(row.cure)
         return
     if unhealthy.is_on:  # its disk for volumes is replaced
-        unhealthy.run(f"rm {POOL}.img; sync -f /")
+        unhealthy.run(f"rm -f {FILE} /gone; sync -f /")
         unhealthy.cut_power()
     site.boot(unhealthy.name)
 
@@ -292,9 +269,9 @@ def test_the_database_stays_and_loses_nothing(site, name):
 
     log.warning("%s: outage %.1f s", name, outage_s(writer))
     assert (unhealthy, []) == (primary(site), lost_writes(well, writer))
-    if name in ("live-restore", "restart fails"):
+    if name == "live-restore":
         assert 1 == len({write.server for write in writer.confirmed})
-    if name == "live-restore":  # Docker 20.10 has miscounted the volume's mounts
+        # Docker 20.10 has miscounted the volume's mounts.
         site.meshswarm("volume", "snapshot", "create", "t_data")
         (snapshot,) = site.rows("volume", "snapshot", "ls", "t_data")
         site.meshswarm("volume", "snapshot", "restore", "t_data", snapshot["name"], "--yes")
@@ -364,11 +341,6 @@ def test_the_database_leaves_and_its_clients_find_out(site, name):
     log.warning("%s: moved in %.1f s, outage %.1f s, %d writes lost, hang %.1f s", name, *figures)
     servers = [write.server for write in writer.confirmed]
     assert servers == sorted(servers), "two servers confirmed writes at the same time"
-    assert row.loses or not lost
+    assert [] == lost
     if "pool" in name:
         eventually(lambda: "t_data" not in unhealthy.run("docker volume ls"))
-    if name == "power cut":
-        eventually(lambda: "works again, it retains" not in site.meshswarm("why", "t_db"))
-    if lost:
-        log.warning(site.meshswarm("why", "t_db").splitlines()[0])
-        assert lost[-1].sent_s - lost[0].confirmed_s <= stated_loss_s(site) + 0.05  # it is rounded

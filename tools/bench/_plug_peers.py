@@ -20,8 +20,8 @@ from tools.rig.database import COMPOSE, NAMES, Database, database_hosts, more_wr
 from tools.rig.delay import delayed
 from tools.rig.postgres import Writer
 
-PORTS = {"plain": 5433, "snapshots": 5434, "postgres": 5435, "patroni": patroni.PORT}
-STANDBYS = {"plain": "false", "snapshots": "true", "postgres": "postgres"}
+PORTS = {"plain": 5433, "mirror": 5434, "postgres": 5435, "patroni": patroni.PORT}
+STANDBYS = {"plain": "false", "mirror": "true", "postgres": "postgres"}
 
 SCALE, CLIENTS, SECONDS = 10, 4, 8
 
@@ -60,7 +60,7 @@ def _gathered(db: Database, peer: patroni.Patroni) -> str:
 
     eventually(lambda: peer.primary() is not None)
     host = str(peer.primary())
-    for name in ("snapshots", "postgres"):
+    for name in ("mirror", "postgres"):
         db.cli.run("volume", "move", f"{name}_data", "--to", host, timeout_s=300)
     eventually(are_whole)
     return host
@@ -94,7 +94,7 @@ def _cuts(db: Database, peer: patroni.Patroni, runs: int) -> None:
         host = _gathered(db, peer)
         (candidate,), rig = {*NAMES[:2]} - {host}, db.hosts.rig
         db.elect(NAMES[2])
-        addresses = {name: [candidate] for name in ("snapshots", "postgres")} | {
+        addresses = {name: [candidate] for name in ("mirror", "postgres")} | {
             "patroni": [host, candidate]
         }
         with ExitStack() as stack:

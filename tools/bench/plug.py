@@ -2,15 +2,11 @@
 
     python3 tools/run.py bench plug [--runs 5] [--only power_cut move pgbench idle peers]
 
-`power_cut`  the time until the next confirmed write, and the seconds of writes that were lost
+`power_cut`  the time until the next confirmed write, and the pause when the standby's host is cut
 `move`       the longest pause between two writes during `volume move`, with little and much data
-`pgbench`    transactions a second beside a plain volume, by turns, while the standby copies
+`pgbench`    transactions a second beside a plain volume, by turns
 `idle`       the processor time of each host's processes with 50 idle tasks, each with a volume
-`peers`      pgbench and a power cut for `standby: postgres`, `standby: true` and Patroni
-
-The rig has no spare disk. So for `volume_pool_device`, a loop device stands in, and the plain
-volume beside it is ext4 on another loop device. That ratio shows the cost of btrfs and of the
-copying on equal devices, but not the speed of a real disk.
+`peers`      pgbench and a power cut for `standby: true`, `standby: postgres` and Patroni
 """
 
 import argparse
@@ -22,11 +18,10 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections import defaultdict
+from contextlib import suppress
 from pathlib import Path
 
-from meshswarm.features.standby.agent.keeper import POLL_S
 from meshswarm.model.standby import CopyState
 from tests.support import forked
 from tests.support.dev import eventually
@@ -51,7 +46,6 @@ MUCH_SCALE = 25
 
 PGBENCH_SCALE, PGBENCH_CLIENTS, PGBENCH_S = 10, 4, 10
 PLAIN_PORT = 5433
-DEVICE_BYTES = 4 << 30
 IDLE_VOLUMES, IDLE_S = 50, 30
 
 PLAIN = """
@@ -62,7 +56,7 @@ services:
     volumes: ["data:{data}"]
     deploy: {{placement: {{constraints: [node.hostname == {host}]}}}}
 volumes:
-  data: {{{options}}}
+  data:
 """
 
 IDLE = """
@@ -85,38 +79,32 @@ def report(case: str, **figures: object) -> None:
 
 
 def power_cut(runs: int) -> None:
-    """Cut the primary's power, by turns while another host leads and while it leads itself."""
-    results: dict[bool, list[tuple[float, float, float]]] = {False: [], True: []}
+    """Cut the primary's and the standby's power, while another host leads or while it does."""
+    results = defaultdict[tuple[str, bool], list[float]](list)
     with database_hosts() as db:
         db.deploy()
-        for _, leads in itertools.product(range(runs), results):
-            results[leads].append(_cut(db, leads=leads))
-            say(f"leads={leads}: next write, lost, stated: {results[leads][-1]}")
+        for _, role, leads in itertools.product(range(runs), ("primary", "standby"), (False, True)):
+            results[role, leads].append(_cut(db, role, leads=leads))
+            say(f"{role}, leads={leads}: no write for {results[role, leads][-1]} s")
             db.power_on()
-    for leads, found in results.items():
-        for name, values in zip(
-            ("next_write", "lost", "stated"), zip(*found, strict=True), strict=True
-        ):
-            report(f"power_cut_{name}", primary_leads=leads, **spread(values, "s"))
+    for (role, leads), pauses in results.items():
+        report(f"power_cut_{role}", leads=leads, **spread(pauses, "s"))
 
 
-def _cut(db: Database, *, leads: bool) -> tuple[float, float, float]:
-    """Return the seconds until the next write, those lost, and those that the cluster states."""
-    primary, _, third = db.protected()
-    db.elect(primary if leads else third)
+def _cut(db: Database, role: str, *, leads: bool) -> float:
+    """Cut the host in this role, and return the longest time without a confirmed write."""
+    primary, standby, third = db.protected()
+    host = primary if role == "primary" else standby
+    db.elect(host if leads else third)
     with db.writer(third).writing() as writer:
-        old = more_writes(writer)
-        time.sleep(POLL_S * random.uniform(2, 3))  # any moment between two snapshots
-        cut_s = db.cut_power(primary)
-        new = next_server(writer, old)
-    rows, switch = db.rows(), db.row().last_switch
-    assert switch is not None
-    assert switch.lost_ms is not None
-    kept = [
-        write for write in writer.confirmed if write.server == old.server and write.number in rows
-    ]
-    lost_s = max(0, cut_s - kept[-1].confirmed_s)
-    return round(new.confirmed_s - cut_s, 2), round(lost_s, 2), switch.lost_ms / 1_000
+        more_writes(writer)
+        time.sleep(random.uniform(2, 3))  # any moment between two heartbeats
+        db.cut_power(host)
+        more_writes(writer, 100)
+    if not {write.number for write in writer.confirmed} <= db.rows():
+        raise RuntimeError("a power cut has lost confirmed writes")
+    times_s = [write.confirmed_s for write in writer.confirmed]
+    return round(max(later - earlier for earlier, later in itertools.pairwise(times_s)), 2)
 
 
 def move(runs: int) -> None:
@@ -151,44 +139,17 @@ def _pause_s(db: Database) -> float:
 
 
 def pgbench(runs: int) -> None:
-    """Compare a volume in the node's file with a plain one, and the same on loop devices."""
+    """Compare a mirrored volume with a plain one on the same host."""
     with database_hosts() as db:
-        _compare(db, "file", "", runs)
-    with ExitStack() as devices, database_hosts() as db:
-        for host in NAMES:
-            device = devices.enter_context(_loop_device(db.hosts.folder / f"{host}.device"))
-            db.hosts.stop_node(host)
-            db.hosts.start_node(host, MESHSWARM_AGENT_VOLUME_POOL_DEVICE=device)
-        db.all_ready()
-        plain = devices.enter_context(_loop_device(db.hosts.folder / "plain.device"))
-        _format(plain)
-        _compare(db, "loop_device", f"driver_opts: {{type: ext4, device: {plain}}}", runs)
+        _compare(db, runs)
 
 
-@contextmanager
-def _loop_device(file: Path) -> Iterator[str]:
-    with file.open("wb") as opened:
-        os.posix_fallocate(opened.fileno(), 0, DEVICE_BYTES)
-    device = _run("losetup", "--find", "--show", "--direct-io=on", str(file)).strip()
-    try:
-        yield device
-    finally:
-        _run("losetup", "--detach", device)
-
-
-def _format(device: str) -> None:
-    """Create an ext4 file system that PostgreSQL takes for an empty folder of its own."""
-    options = "nodiscard,lazy_itable_init=0,lazy_journal_init=0"
-    _run("mkfs.ext4", "-q", "-E", options, device)
-    _run("debugfs", "-w", "-R", "rmdir lost+found", device)
-
-
-def _compare(db: Database, pool: str, options: str, runs: int) -> None:
+def _compare(db: Database, runs: int) -> None:
     db.deploy()
     host, writer = db.protected()[0], db.writer(*NAMES)
     address = db.hosts.rig.address(host)
     names = {"image": postgres.IMAGE, "port": PLAIN_PORT, "data": postgres.DATA}
-    db.cli.deploy(PLAIN.format(host=host, options=options, **names), name="plain")
+    db.cli.deploy(PLAIN.format(host=host, **names), name="plain")
     eventually(lambda: postgres.query(address, "select", PLAIN_PORT) is not None)
     rates: dict[int, list[float]] = {PLAIN_PORT: [], postgres.PORT: []}
     for port in rates:
@@ -202,7 +163,6 @@ def _compare(db: Database, pool: str, options: str, runs: int) -> None:
     ratios = [round(rate / other, 2) for rate, other in zip(standby, plain, strict=True)]
     report(
         "pgbench",
-        pool=pool,
         plain_tps=round(statistics.median(plain)),
         standby_tps=round(statistics.median(standby)),
         ratio=statistics.median(ratios),

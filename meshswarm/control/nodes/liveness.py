@@ -10,6 +10,9 @@ from meshswarm.ids import NodeId
 ALWAYS_MS = 1 << 50
 """Longer than any manager has listened or led."""
 
+ELECTION_MS = 2_000
+"""The longest election timeout of the default settings."""
+
 FENCE_SLACK_MS = 2_000
 """How long SIGKILL may take, including the call to the runtime that sends it."""
 
@@ -60,7 +63,7 @@ class LivenessPolicy:
     went down."""
     flap_max_ms: int = field(default=600_000, validator=gt(0))
     """The longest time that an unstable node must stay up to be ready."""
-    fence_ms: int = field(default=2_000 + FENCE_SLACK_MS, validator=gt(0))
+    fence_ms: int = field(default=ELECTION_MS + FENCE_SLACK_MS, validator=gt(0))
     """Extra time, beyond `stop_after` and the grace period, for an agent to stop its tasks by
     itself.
 

@@ -13,7 +13,7 @@ from math import inf
 
 from attrs import evolve
 
-from meshswarm.control.nodes.liveness import FENCE_SLACK_MS, Liveness, LivenessPolicy
+from meshswarm.control.nodes.liveness import ELECTION_MS, FENCE_SLACK_MS, Liveness, LivenessPolicy
 from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.priorities import turn_of
@@ -132,8 +132,13 @@ def _replace_primary(
         return
     if row.primary not in state.view.nodes:
         silent_ms = state.now_ms - takeover.began_ms
-    # An earlier leader may have answered the primary later than this manager knows.
-    left_ms = patience_ms(state.view, row, policy) - min(silent_ms, liveness.leading_ms)
+    # An earlier leader may have answered the primary later than this manager knows. The margin for
+    # such a leader counts from the election, and need not be added to the silence as well.
+    own = evolve(policy, fence_ms=max(1, policy.fence_ms - ELECTION_MS)) if row.mirror else policy
+    left_ms = max(
+        patience_ms(state.view, row, own) - silent_ms,
+        patience_ms(state.view, row, policy) - liveness.leading_ms,
+    )
     if left_ms > 0:
         state.wake(state.now_ms + left_ms)
     else:

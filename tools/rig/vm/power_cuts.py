@@ -1,5 +1,5 @@
-"""Cut the power of machines that have PostgreSQL and its standby, and compare the rows with what
-the cluster claimed.
+"""Cut the power of machines that have PostgreSQL and its standby, and look for each row that
+the database has confirmed.
 
 Both machines are workers. The manager runs on the laptop, so it needs no emulation. All of them
 have the clocks of `slow_time`.
@@ -15,14 +15,11 @@ from collections.abc import Collection, Mapping
 from functools import partial
 
 from meshswarm.actions.hosts import layout
-from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.cli.contexts.connection import connect
 from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import CopyState, Takeover, VolumeGroup
-from meshswarm.model.standby_messages import CopyStatus
-from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
+from meshswarm.model.standby import Copying, CopyState, Takeover, VolumeGroup
 from meshswarm.store.view import View
 from tools.rig import postgres
 from tools.rig.debian import CannotRun
@@ -42,7 +39,6 @@ from tools.rig.vm.machines import (
 
 CONTEXT = FOLDER / "client.toml"
 ARCHIVE = "/opt/postgres.tar"
-VOLUME = "cut_data"
 WRITES = 30
 """How many rows the client has confirmed, at least, before each cut."""
 
@@ -68,7 +64,7 @@ SERVICE = {
     "volumes": [f"data:{postgres.DATA}"],
     "stop_grace_period": "2m",
 }
-WITH_STANDBY = {"volumes": {"standby": True, "max_loss": "10m"}, "lost_after": "20s"}
+WITH_STANDBY = {"volumes": {"standby": True}, "lost_after": "20s"}
 """With `lost_after`, a takeover stays in the cluster's state long enough to be seen."""
 
 
@@ -76,6 +72,7 @@ def standby() -> None:
     """Begin a new cluster on new disks, and deploy PostgreSQL with a standby."""
     new_cluster(_database_files())
     _start_database(WITH_STANDBY)
+    expect(_volume_group().copying, Copying.MIRROR)
 
 
 def _start_database(extension: Mapping[str, object]) -> None:
@@ -91,24 +88,18 @@ def _start_database(extension: Mapping[str, object]) -> None:
 
 
 def cut_standby() -> None:
-    """Cut the standby just after a copy, then the primary, and open the database from that copy."""
+    """Cut the standby under writes, which go on. Then let its copy alone survive a cut of both."""
     primary, second = protected()
-    before = _rows(primary)
     second.run("echo written > synced; sync synced; echo written > unsynced")
     with _writer(primary).writing() as writer:
-        copied_s, seen_s = _next_copy(_more_writes(writer))
-        cut_s = _cut(second)
         _more_writes(writer)
-        _cut(primary)
-    report(f"{second.name} was cut {cut_s - seen_s:.2f} s after it had reported a new copy")
+        _cut(second)
+        _more_writes(writer)
     start(second)
     left = second.run("cat synced; echo +; test ! -e unsynced || cat unsynced")
     expect(left.split(), ["written", "+"])
     report("the cut kept a file that was synced, and lost the text of one that was not")
-    # A standby that has restarted does not know the age of its copy, so it waits for a person.
-    wait_until(lambda: _volume_group().standbys[0].offer, f"{second.name} offers its copy")
-    _command(f"volume takeover {VOLUME} --yes --timeout 15m")
-    _check_rows(second, before, writer, until_s=copied_s)
+    _cut_all_but_copy()
 
 
 def cut_both() -> None:
@@ -120,36 +111,31 @@ def cut_both() -> None:
         _cut(*MACHINES)
     wait_until(_lost_primary, f"{primary.name} is down")
     start(*MACHINES)
-    _check_rows(primary, before, writer, until_s=time.monotonic())
+    _check_rows(primary, before, writer)
     expect(_volume_group().epoch, epoch)
 
 
 def cut_primary() -> None:
-    """Cut the primary under writes. The standby takes over, and loses no more than it states."""
+    """Cut the primary under writes. The standby takes over with every confirmed row."""
     primary, second = protected()
     before, epoch = _rows(primary), _volume_group().epoch
     with _writer(primary).writing() as writer:
-        _next_copy(_more_writes(writer))
-        _more_writes(writer, 5)
+        _more_writes(writer)
+        wait_until(lambda: _volume_group().synchronous, "the standby is synchronous")
         expect(_volume_group().epoch, epoch)  # or the primary has stalled, and is the standby now
-        cut_s = _cut(primary)
-    takeover = wait_until(_lost_primary, f"{primary.name} is down")
-    switch = wait_until(
-        lambda: _volume_group().last_switch if _volume_group().epoch > epoch else None, "a takeover"
-    )
-    assert switch.lost_ms is not None, "a takeover with an unknown loss waits for a person"
-    report(f"{second.name} has taken over, and states a loss of {switch.lost_ms / 1_000:.1f} s")
-    # The stated loss ends a moment after the primary's last sign of life.
-    ago_ms = time.time_ns() // 1_000_000 - takeover.last_seen_ms - UNHEARD_MS
-    lived_s = time.monotonic() - ago_ms / 1_000
-    lost_s = (switch.lost_ms - takeover.unheard_ms) / 1_000  # a host without power did not serve on
-    _check_rows(second, before, writer, until_s=min(cut_s, lived_s) - lost_s)
+        _cut(primary)
+    wait_until(lambda: _volume_group().epoch > epoch, "a takeover")
+    _check_rows(second, before, writer)
 
 
 def cut_stream() -> None:
     """Cut both machines of a streamed database. The copy alone returns, with all confirmed rows."""
     new_cluster(_database_files())
     _start_database({"volumes": {"standby": "postgres"}})
+    _cut_all_but_copy()
+
+
+def _cut_all_but_copy() -> None:
     for _ in range(3):  # an emulated copy can stall, and is then rightly no longer synchronous
         primary, second = protected()
         before = _rows(primary)
@@ -157,13 +143,13 @@ def cut_stream() -> None:
             _more_writes(writer)
             _cut(*MACHINES)
         wait_until(_lost_primary, f"{primary.name} is down")
-        if _volume_group().stream.sync is not None:
+        if _volume_group().synchronous:
             break
         report("the copy was not synchronous at this cut")
     else:
         raise CannotRun("the copy does not stay synchronous; the run needs two idle cores")
     start(second)
-    _check_rows(second, before, writer, until_s=time.monotonic())
+    _check_rows(second, before, writer)
 
 
 STEPS = (standby, cut_standby, cut_both, cut_primary, cut_stream)
@@ -243,14 +229,12 @@ def start(*machines: Machine) -> None:
     wait_until(are_ready, f"the nodes are ready; see the consoles and logs in {FOLDER}")
 
 
-def _cut(*machines: Machine) -> float:
-    """Cut the power of these machines together, and return when that was."""
+def _cut(*machines: Machine) -> None:
+    """Cut the power of these machines together."""
     for machine in machines:
         machine.kill()
-    cut_s = time.monotonic()
     for machine in machines:
         machine.power_off()
-    return cut_s
 
 
 # --- what the cluster says ------------------------------------------------------------------------
@@ -299,31 +283,6 @@ def protected() -> tuple[Machine, Machine]:
     return primary, second
 
 
-def _next_copy(write: Write) -> tuple[float, float]:
-    """Wait until the standby reports a new copy that has this write, as `volume ls` would show it.
-
-    Return the time until which the copy claims to have all writes, and the time of the report.
-    """
-
-    async def ask() -> tuple[CopyStatus, ...]:
-        async with connect(CONTEXT) as client:
-            return tuple((await copy_statuses(client, await client.read())).values())
-
-    earlier: set[str] = set()
-
-    def is_new() -> tuple[float, float] | None:
-        asked_s = time.monotonic()
-        for status in asyncio.run(ask()):
-            if status.lag_ms is not None:
-                copied_s = asked_s - status.lag_ms / 1_000
-                if earlier and status.snapshot not in earlier and copied_s > write.confirmed_s:
-                    return copied_s, time.monotonic()
-                earlier.add(status.snapshot)
-        return None
-
-    return wait_until(is_new, "the standby has a new copy", pause_s=0.1)
-
-
 # --- what the database has ------------------------------------------------------------------------
 
 
@@ -347,15 +306,13 @@ def _rows(machine: Machine) -> set[int]:
     return {int(line) for line in answer.split()[1:]}
 
 
-def _check_rows(machine: Machine, before: Collection[int], writer: Writer, until_s: float) -> None:
-    """Check that the database has the earlier rows, all that were confirmed by then, and only rows
-    that a client has sent."""
+def _check_rows(machine: Machine, before: Collection[int], writer: Writer) -> None:
+    """Check that the database has all confirmed rows, and only rows that a client has sent."""
     rows, confirmed = _rows(machine), {write.number for write in writer.confirmed}
-    claimed = {write.number for write in writer.confirmed if write.confirmed_s <= until_s}
     report(
-        f"{machine.name} has opened the database: {len(confirmed)} rows were confirmed, the "
-        f"cluster claimed {len(claimed)}, and {len(confirmed & rows)} are there, beside "
-        f"{len(rows.intersection(before))} of {len(before)} earlier rows"
+        f"{machine.name} has opened the database: {len(confirmed)} rows were confirmed, and "
+        f"{len(confirmed & rows)} are there, beside {len(rows.intersection(before))} of "
+        f"{len(before)} earlier rows"
     )
-    expect(sorted(claimed.union(before) - rows), [])
+    expect(sorted(confirmed.union(before) - rows), [])
     expect(sorted(rows - confirmed.union(before, writer.in_doubt)), [])

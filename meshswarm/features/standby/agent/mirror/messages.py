@@ -82,6 +82,8 @@ class MirrorReport(NamedTuple):
     free_bytes: int
     is_empty: bool
     """Whether the pool has no image."""
+    is_broken: bool
+    """Whether the pool's folders cannot be read, as after XFS has shut down."""
     pool_fault: str
     refused_guards: tuple[str, ...]
     """The guards against a lack of memory and processor time that the host does not allow."""

@@ -83,13 +83,18 @@ class MirrorProcess:
             self._changing.wait_for(lambda: self._change != after, min(wait_s, REQUEST_S))
             change = self._change
         groups, now_s = self._groups.copy().items(), time.monotonic()
+        try:
+            free_bytes, is_empty, is_broken = self._pool.free_bytes(), self._pool.is_empty(), False
+        except OSError:
+            free_bytes, is_empty, is_broken = 0, False, True
         return MirrorReport(
             change=change,
             groups=frozendict({name: group.report for name, group in groups}),
             stalled_s=frozendict({name: max(0.0, now_s - group.awake_s) for name, group in groups}),
             images=str(self._pool.groups),
-            free_bytes=self._pool.free_bytes(),
-            is_empty=self._pool.is_empty(),
+            free_bytes=free_bytes,
+            is_empty=is_empty,
+            is_broken=is_broken,
             pool_fault=self._pool.fault,
             refused_guards=self._refused_guards,
         )

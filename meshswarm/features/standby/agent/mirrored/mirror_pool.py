@@ -78,6 +78,7 @@ class MirrorPool(GroupVolumes):
         limits = partial(host.limits_of, settings, self.root)
         self._session = MirrorSession(self._client, self.root, limits)
         self._session.on_report, self._session.on_start = self._note, self._meet
+        self._session.on_failure = lambda: self.health.note(0, 0, is_read_only=True)
         self.on_change: Callable[[str], None] = lambda group_id: None
         self.facts, self.health = PoolFacts(), PoolHealth()
         self._last: MirrorReport | None = None
@@ -122,6 +123,7 @@ class MirrorPool(GroupVolumes):
         for group_id in sorted({*self._reports, *groups}):
             self._note_group(group_id, groups.get(group_id))
         has_failed = any(group.mirror.has_failed for group in groups.values())
+        has_failed |= report is not None and report.is_broken
         free_bytes = report.free_bytes if report else self._low_bytes
         self.health.note(free_bytes, self._low_bytes, is_read_only=has_failed)
         if free_bytes < self._low_bytes:

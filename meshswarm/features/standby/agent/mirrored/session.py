@@ -30,6 +30,8 @@ class MirrorSession:
         """Gets each report, and None once the process has ended."""
         self.on_start: Callable[[], Awaitable[None]] | None = None
         """Is awaited when this node first has contact with a process."""
+        self.on_failure: Callable[[], None] = lambda: None
+        """Is called when the process does not start although the pool exists."""
         self._is_running, self._changing = asyncio.Event(), asyncio.Lock()
         self._users, self._used_s = 0, time.monotonic()
 
@@ -78,6 +80,7 @@ class MirrorSession:
                     await self._start()
             except (MeshswarmError, OSError) as error:
                 log.warning("%s", error)
+                self.on_failure()
                 await asyncio.sleep(AGAIN_S)
                 continue
             await self._is_running.wait()
