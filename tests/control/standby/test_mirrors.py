@@ -11,7 +11,9 @@ from meshswarm.store.topics.standby import (
     MoveVolumeGroup,
     ReportFenced,
     ReportMirror,
+    SwitchPrimary,
 )
+from tests.support.deciding import decided
 from tests.support.standby_world import (
     MIRRORING,
     ONE_COPY,
@@ -86,6 +88,19 @@ def test_a_synchronous_standby_takes_over_without_loss_or_failback():
     row = world.row
     assert (B.id, 0, 0) == (row.primary, row.last_switch.lost_ms, row.failback_epoch)
     assert (0, ()) == (row.mirror.lossy_epoch, row.synchronous)
+
+
+@pytest.mark.parametrize(
+    ("silent_ms", "leading_ms", "switches"),
+    [(6_400, 60_000, False), (6_700, 60_000, True), (60_000, 8_400, False), (60_000, 8_700, True)],
+)
+def test_only_a_new_leader_waits_for_an_election_beyond_the_lease(silent_ms, leading_ms, switches):
+    world = mirrored()
+    world.kill(A)
+    world.wait(5_000)
+    world.offer(B)
+    made = decided(world.view, now_ms=world.now_ms, silent={"a": silent_ms}, leading_ms=leading_ms)
+    assert switches == any(isinstance(command, SwitchPrimary) for command in made.commands)
 
 
 def test_a_withdrawn_standby_needs_a_person_however_little_it_lacks():
