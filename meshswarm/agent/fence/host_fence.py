@@ -75,6 +75,14 @@ class HostFence:
         """Return whether the task's deadline passed before it ended or was released."""
         return task_id in self._cut or os.path.exists(f"{self._markers}/{task_id}")
 
+    async def prepare(self) -> None:
+        """Start the watchdog unless it runs. On a busy host, that takes seconds."""
+        if self._directory.running_release() is None:
+            try:
+                await self._ask(b'{"tasks": {}, "released": []}\n', is_needed=True)
+            except (OSError, subprocess.SubprocessError) as error:
+                log.warning("the watchdog does not start: %r", error)
+
     async def hold(
         self, tasks: Sequence[Leased], released: Collection[TaskId]
     ) -> Mapping[TaskId, str]:

@@ -45,6 +45,9 @@ class Fence(Protocol):
     def obstacle(self, spec: TaskSpec) -> str:
         """Return why the traffic of such a task cannot be stopped on this host; "" if it can."""
 
+    async def prepare(self) -> None:
+        """Get ready for `hold`, so that no lease is spent on that. `hold` reports any failure."""
+
     async def hold(
         self, tasks: Sequence[Leased], released: Collection[TaskId]
     ) -> Mapping[TaskId, str]:

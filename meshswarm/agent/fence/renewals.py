@@ -133,6 +133,8 @@ class Renewals:
 
     async def before_start(self, record: TaskRecord) -> None:
         """Give the fence a task that is about to start. Raises `RuntimeFailure`."""
+        async with self._turn:
+            await self._fence.prepare()
         await self._save()
         if not await self.renew() and record.assignment and record.assignment.volume_group:
             raise RuntimeFailure(Reason.RUNTIME_UNAVAILABLE, self._failure)

@@ -50,12 +50,12 @@ class Notes:
         self.warnings: list[str] = []
         self.nudged: list[TaskId] = []
         self.why_not, self.is_broken, self.saves = "", False, 0
-        self.now_ms = 0
+        self.now_ms = self.start_ms = 0
         self.renewals = Renewals(
             self,
             self.records,
             lambda: self.now_ms,
-            lambda record: 1_000,
+            lambda record: self.now_ms + 1_000,
             lambda record, warning: self.warnings.append(warning),
             self.nudged.append,
             self._save,
@@ -66,6 +66,9 @@ class Notes:
 
     def obstacle(self, spec: TaskSpec) -> str:
         return self.why_not
+
+    async def prepare(self) -> None:
+        self.now_ms += self.start_ms
 
     async def hold(
         self, tasks: Sequence[Leased], released: Collection[TaskId]
@@ -115,6 +118,13 @@ def test_a_task_of_a_volume_group_that_writes_to_shared_storage_is_killed_at_its
     assert grace_s == task.grace_s
 
 
+async def test_a_slow_start_of_the_watchdog_takes_nothing_from_the_first_lease():
+    notes = Notes(record := running("s"))
+    notes.start_ms = 20_000
+    await notes.renewals.before_start(record)
+    assert 31_000 == notes.held[T1].until_ms
+
+
 async def test_a_hold_is_renewed_while_its_cause_lasts_and_moves_no_deadline():
     record = running("s")
     task = evolve(record.assignment.task, addresses={"net": "10.0.0.7"})
@@ -128,6 +138,7 @@ async def test_a_hold_is_renewed_while_its_cause_lasts_and_moves_no_deadline():
     for notes.now_ms in (0, 1_000):
         await notes.after(record)
         until_ms = notes.now_ms + HELD_MS
+        free = evolve(free, until_ms=notes.now_ms + 11_000)
         assert evolve(free, held_until_ms=until_ms, companions=("10.0.0.7",)) == notes.held[T1]
     assert {"s": [free]} == notes.renewals.of_volume_groups(), "a deputy could never end a hold"
 

@@ -128,6 +128,9 @@ class SimFence:
         """Return "": every simulated task can be cut off."""
         return ""
 
+    async def prepare(self) -> None:
+        """Do nothing: the simulated watchdog always runs."""
+
     async def hold(
         self, tasks: Sequence[Leased], released: Collection[TaskId]
     ) -> Mapping[TaskId, str]:
