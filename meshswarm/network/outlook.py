@@ -39,6 +39,10 @@ class Outlook:
     containers: Mapping[TaskId, Inside] = Factory(dict)
     silent: frozenset[NodeId] = frozenset()
     """The nodes from which nothing arrives here, although the managers may hear them."""
+    moving: frozenset[ServiceId] = frozenset()
+    """The services that a takeover has left without a task to connect to."""
+    former: Mapping[str, ServiceId] = Factory(dict)
+    """The addresses of former tasks that requests in the entry may still try, with the services."""
 
     @cached_property
     def heard(self) -> Routes:
@@ -116,10 +120,10 @@ class Outlook:
 
     @cached_property
     def held(self) -> frozenset[ServiceId]:
-        """Return the services whose new connections wait for the end of a move."""
+        """Return the services whose new connections wait for the end of a move or takeover."""
         names = {route.held for route in self.routes.volume_sets.values() if route.held}
         services = self.routes.services.values() if names else ()
-        return frozenset(route.id for route in services if route.name in names)
+        return self.moving.union(route.id for route in services if route.name in names)
 
     @cached_property
     def all_are_wired(self) -> bool:

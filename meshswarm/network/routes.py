@@ -18,11 +18,12 @@ from meshswarm.model.entry import HttpEntry
 from meshswarm.model.network import EndpointMode, Network, Port, Wire
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service
-from meshswarm.model.standby import Stream
+from meshswarm.model.standby import Stream, VolumeGroup
 from meshswarm.network.endpoints import TaskEndpoint, endpoint_of
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.lookups.ports import is_database, open_ports
-from meshswarm.store.lookups.replacements import clients_of, is_replaced
+from meshswarm.store.lookups.replacements import clients_of, is_replaced, is_taken_over, should_run
+from meshswarm.store.lookups.standby import volume_groups_of
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Key, Table, View
 
@@ -77,6 +78,12 @@ class ServiceRoute:
     """Whether the entry holds requests while the service has no ready task."""
     holds: tuple[ServiceId, ...] = ()
     """The services whose requests wait in the entry, because this one is being replaced."""
+    has_standby: bool = False
+    """Whether the service should run, and its volume group has a standby, or has used one."""
+    waiters: tuple[ServiceId, ...] = ()
+    """The services whose requests wait in the entry during a takeover of this one."""
+    is_taken_over: bool = False
+    """Whether no task of the service is ready, because its volume group changes its primary."""
 
     @property
     def short_name(self) -> str:
@@ -231,6 +238,10 @@ def _service_route(view: View, service: Service) -> ServiceRoute | None:
         return None
     hostname = str(task.options.get("hostname", ""))
     own = (hostname,) if hostname and "{{" not in hostname else ()
+    groups = volume_groups_of(view, spec.name)
+    has_standby = any(row.standbys or _has_moved(row) for row in groups)
+    has_standby = has_standby and should_run(view, service)
+    waiters = _waiters(view, service) if has_standby else ()
     return ServiceRoute(
         id=service.id,
         name=spec.name,
@@ -245,13 +256,22 @@ def _service_route(view: View, service: Service) -> ServiceRoute | None:
         http=http,
         goes_to_zero=http is not None and goes_to_zero(spec),
         holds=held_by(view, service),
+        has_standby=has_standby,
+        waiters=tuple(key for key in waiters if should_run(view, view.services[key])),
+        is_taken_over=has_standby and is_taken_over(view, service, groups),
     )
+
+
+def _has_moved(row: VolumeGroup) -> bool:
+    return row.last_switch is not None and row.last_switch.source != row.primary
 
 
 def held_by(view: View, service: Service) -> tuple[ServiceId, ...]:
     """Return the routed services whose requests wait for a planned replacement of this one."""
-    if not is_replaced(view, service):
-        return ()
+    return _waiters(view, service) if is_replaced(view, service) else ()
+
+
+def _waiters(view: View, service: Service) -> tuple[ServiceId, ...]:
     concerned = sorted({service.id, *clients_of(view, service)})
     return tuple(
         service_id for service_id in concerned if is_routed(view.services[service_id].spec)

@@ -10,7 +10,7 @@ chains drop such a SYN, so that its client repeats it.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.ids import ServiceId
 from meshswarm.model.entry import CHALLENGE_PORT, ENTRY
@@ -85,6 +85,20 @@ def balancing_of(outlook: Outlook, networks: Iterable[str]) -> Balancing:
                 is_due = not tasks and _is_about_to_start(outlook, service_id)
                 held += [virtual] if is_due or service_id in outlook.held else []
     return Balancing(targets=targets, lost=tuple(lost), held=tuple(held))
+
+
+def with_successors(balancing: Balancing, outlook: Outlook) -> Balancing:
+    """Return the entry's balancing, in which the address of a former task leads to its successors.
+
+    A request keeps the addresses with which it began, however often Traefik tries to connect.
+    """
+    waiting = {key for route in outlook.routes.services.values() for key in route.holds}
+    targets, held = dict(balancing.targets), list(balancing.held)
+    for address, service_id in outlook.former.items():
+        tasks = (task for task in outlook.endpoints.get(service_id, ()) if not task.is_closed)
+        targets[address] = tuple(x.addresses[ENTRY] for x in chosen(tasks) if ENTRY in x.addresses)
+        held += [address] if service_id in waiting else []
+    return evolve(balancing, targets=targets, held=tuple(held))
 
 
 def _is_about_to_start(outlook: Outlook, service_id: ServiceId) -> bool:

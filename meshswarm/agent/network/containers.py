@@ -185,7 +185,10 @@ class Containers:
                 networks = frozenset(task.addresses)
                 if networks not in alike:
                     alike[networks] = rules.balancing_of(outlook, networks)
-                due.append((namespace, alike[networks]))
+                balancing = alike[networks]
+                if outlook.former and outlook.containers.get(task.task_id, Inside()).inlet:
+                    balancing = rules.with_successors(balancing, outlook)  # only the entry has one
+                due.append((namespace, balancing))
         failure: OSError | None = None
         for namespace, balancing in due:
             try:

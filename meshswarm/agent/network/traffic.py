@@ -47,6 +47,7 @@ from meshswarm.network.devices import VXLAN_PORT
 from meshswarm.network.endpoints import Standing, TaskEndpoint, chosen
 from meshswarm.network.outlook import Outlook, symptoms_of
 from meshswarm.network.routes import NodeRoute, Routes, ServiceRoute
+from meshswarm.network.takeovers import TakeoverHolds, unheard_in
 from meshswarm.network.trial import HOLD_S, Tried
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import Assignment
@@ -102,6 +103,8 @@ class Traffic:
         self._unseen: set[TaskId] = set()
         """Containers from before the agent's start, on which the engine has not reported yet."""
         self._silent: frozenset[NodeId] = frozenset()
+        self._unheard: frozenset[NodeId] = frozenset()
+        self._takeovers = TakeoverHolds()
         self._is_doubted = False
         """Whether the next pass compares everything with the kernel before its time."""
         self._echoes = Echoes()
@@ -421,7 +424,11 @@ class Traffic:
         if routes is None:
             return
         me = routes.nodes.get(self._node_id) or NodeRoute(id=self._node_id, name="")
+        before, self._unheard = self._unheard, unheard_in(routes)
+        if self._unheard - before - self._silent:
+            self.suspects_loss.set()
         outlook = Outlook(routes=routes, me=me, silent=self._silent)
+        outlook = self._takeovers.added_to(outlook, asyncio.get_running_loop().time())
         containers = {
             key: container for key, container in self._containers.items() if key in routes.tasks
         }

@@ -15,7 +15,7 @@ from attrs import Factory, define
 from meshswarm.cluster.change_feed import ChangeFeed, Watch
 from meshswarm.errors import Invalid, MeshswarmError, Unavailable
 from meshswarm.formats import codec
-from meshswarm.ids import NodeId, TaskId
+from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.peers import NODES, Lane, Peer
 from meshswarm.mesh.requests import Chunk, Reply, Request, in_parts
@@ -187,9 +187,18 @@ class RouteFeed:
 
 
 def _concerned(view: View, changed: Iterable[Key]) -> Iterator[Key]:
-    """Yield the changed keys, those of the tasks on changed nodes, and those of their services."""
+    """Yield the changed keys, those of the tasks on changed nodes, and those of their services.
+
+    The route of a service with a volume group also follows from that group, and from its stack.
+    """
     services: set[str] = set()
+    members: set[str] = set()
+    stacks: set[str | None] = set()
     for table, key in changed:
+        if table is Table.VOLUME_SETS and key in view.volume_sets:
+            members.update(view.volume_sets[key].services)
+        elif table is Table.SERVICES and (service := view.services.get(ServiceId(key))):
+            stacks.add(service.spec.stack)
         if table in (Table.SERVICES, Table.ROLLOUTS):
             services.add(key)
             continue
@@ -201,7 +210,11 @@ def _concerned(view: View, changed: Iterable[Key]) -> Iterator[Key]:
         services.update(
             view.tasks[task_id].service_id for task_id in tasks if task_id in view.tasks
         )
-    yield from ((Table.SERVICES, service) for service in services)
+    for row in view.volume_sets.values() if members or stacks else ():
+        for member in filter(None, map(view.service_named, row.services)):
+            if member.spec.name in members or member.spec.stack in stacks:
+                services.add(member.id)
+    yield from ((Table.SERVICES, service_id) for service_id in services)
 
 
 def _preparing_node(view: View, key: Key) -> NodeId | None:

@@ -9,6 +9,7 @@ from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.databases import program_of
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import RestartCondition, Service
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import STOPPED_OUTSIDE, DesiredState, Health, Reason, Task, TaskState
 from meshswarm.store.lookups.standby import takes_capacity
 from meshswarm.store.lookups.volumes import slot_of
@@ -83,6 +84,30 @@ def is_replaced(view: View, service: Service) -> bool:
     if last is None or not _was_stopped(view, last):
         return False
     return len(former) < len(tasks) or last.ending is Reason.VOLUME_TRANSFER
+
+
+def should_run(view: View, service: Service) -> bool:
+    """Return whether the service is meant to have a task: it is not a job, stopped or done."""
+    spec = service.spec
+    if spec.mode.is_job or not (spec.replicas or spec.mode.is_global):
+        return False
+    tasks = () if spec.task.restart.condition is RestartCondition.ANY else view.tasks_of(service.id)
+    return not any(task.status.state is TaskState.COMPLETE for task in tasks)
+
+
+def is_taken_over(view: View, service: Service, groups: Sequence[VolumeGroup]) -> bool:
+    """Return whether no task of the service is ready, because one of its groups changes primary.
+
+    That lasts until the first task on the new primary is ready, or has ended.
+    """
+    tasks = view.tasks_of(service.id)
+    running = (task for task in tasks if task.is_live and task.status.state is TaskState.RUNNING)
+    if any(task.status.health is not Health.STARTING for task in running):
+        return False
+    last = last_placed(service.id, (task for task in tasks if not task.is_live))
+    left = {row.last_switch.source for row in groups if row.last_switch}
+    has_moved = last is not None and last.node_id in left - {row.primary for row in groups}
+    return has_moved or any(row.takeover for row in groups)
 
 
 def _has_failed_rollout(view: View, task: Task) -> bool:

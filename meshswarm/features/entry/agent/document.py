@@ -7,7 +7,7 @@ each service has a file of its own, whose name says which labels are in it.
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 
 from meshswarm.entry.labels import Balancer, Router, Tree
 from meshswarm.entry.routing import TO_HTTPS, Routed, Source, full_name, route
@@ -24,12 +24,21 @@ from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.entry import ENTRY
 from meshswarm.network.endpoints import Standing, TaskEndpoint, chosen
 from meshswarm.network.routes import Routes
+from meshswarm.network.takeovers import waiters_in
 
 CHALLENGES = "/.well-known/acme-challenge/"
 TOKEN_HEADER = "X-Meshswarm-Token"
 
 _RETRY = {"retry": {"attempts": "4", "initialinterval": "10ms"}}
 """Traefik repeats only requests that no task has received."""
+
+BRIEF = "brief"
+_BRIEF_TRANSPORT = {
+    "maxidleconnsperhost": "200",
+    "forwardingtimeouts": {"dialtimeout": "2s", "idleconntimeout": "100ms"},
+}
+"""The transport to services whose requests wait for a takeover. A request on an open connection to
+a lost host cannot be repeated. So only a busy service keeps connections."""
 
 _TRIED_TASKS = 8
 """The most tasks of a service that the agent connects to, to see whether one listens."""
@@ -91,6 +100,7 @@ def document_of(
     parts = route(sources)
     ready = _readiness(parts, routes, tasks) if holds_url else {}
     reached: dict[str, list[str]] = {}
+    waiters = waiters_in(routes) if ENTRY in entry.addresses else ()  # see `with_successors`
     for part in parts:
         own, said, services = tasks[part.source.id], list(part.problems), Tree()
         for name, balancer in part.balancers.items():
@@ -101,11 +111,12 @@ def document_of(
                     f"the entry cannot reach port {balancer.port} of its tasks: they are not in a "
                     f"network across hosts with the entry, so add {balancer.port} to `ports`"
                 )
-            services |= _services(name, balancer, zip(targets, places, strict=True))
+            sending = _with_brief_transport(balancer) if part.source.id in waiters else balancer
+            services |= _services(name, sending, zip(targets, places, strict=True))
             if name in ready:
                 reached[name] = list(filter(None, places[:_TRIED_TASKS]))
         is_patient = bool(holds_url) and routes.services[part.source.id].goes_to_zero
-        routers = _routers(part, ready, is_patient=is_patient)
+        routers = _routers(part, ready, is_patient=is_patient or part.source.id in waiters)
         groups = {"routers": routers, "middlewares": dict(part.middlewares), "services": services}
         for name in part.balancers.keys() & ready.keys():
             url = "" if ready[name] else hold_url(holds_url, entry.task_id, name)
@@ -116,6 +127,13 @@ def document_of(
         if said:
             problems[part.source.id] = tuple(said)
     return Document(files=files, problems=problems, ready=ready, places=reached)
+
+
+def _with_brief_transport(balancer: Balancer) -> Balancer:
+    """Return the balancer with `BRIEF`, if it uses plain HTTP and names no transport itself."""
+    if balancer.url or balancer.scheme != "http":
+        return balancer
+    return evolve(balancer, options={"serverstransport": BRIEF, **balancer.options})
 
 
 def _readiness(
@@ -247,6 +265,7 @@ def _own_file(entry: TaskEndpoint, challenges_url: str) -> bytes:
             PATIENT: PATIENT_RETRY,
             TO_HTTPS: to_https,
         },
+        "serverstransports": {BRIEF: _BRIEF_TRANSPORT},
     }
     if challenges_url:
         http["routers"]["acme"] = own_router(f"PathPrefix(`{CHALLENGES}`)", "acme")
@@ -269,7 +288,8 @@ HOLD_S = ROUND_S * ROUNDS
 
 PATIENT = "patient-retry"
 PATIENT_RETRY = {"retry": {"attempts": "60", "initialinterval": "150ms"}}
-"""A task without a health check gets requests before it listens. This retries for about 12 s."""
+"""A task without a health check gets requests before it listens. This retries for about 12 s,
+and for about two minutes if the task's host is silent."""
 
 MAX_READ_BYTES = 99_999
 """The largest body that Traefik keeps in memory while its request waits."""
