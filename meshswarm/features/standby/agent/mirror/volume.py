@@ -172,6 +172,7 @@ class FuseFile:
 def remove_mount(folder: Path, flags: int) -> None:
     """Unmount a folder and remove it, so that nothing can be written in the volume's place."""
     kernel.unmount(folder, flags)
+    kernel.unmount(folder, flags)  # under systemd, the host's mount has also propagated to here
     with suppress(FileNotFoundError):
         folder.rmdir()  # also removes the copies of the mount that other namespaces have made
 

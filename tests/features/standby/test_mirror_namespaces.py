@@ -1,0 +1,27 @@
+"""The mirror's mounts in the namespace that systemd gives a node, which follows the host's."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.mirrors import lack
+
+pytestmark = [pytest.mark.chaos, pytest.mark.skipif(bool(lack()), reason=lack())]
+
+REMOVE = """import pathlib, sys
+from meshswarm.features.standby.agent.mirror.volume import remove_mount
+remove_mount(pathlib.Path(sys.argv[1]), 0)"""
+
+HOST = """mount -t tmpfs pool "$0"; mount --make-shared "$0"; mkdir "$0/live"
+unshare --mount --propagation slave sh -ec '
+    mount -t tmpfs mirror "$0/live"; nsenter --target $1 --mount mount -t tmpfs host "$0/live"
+    "$2" -c "$3" "$0/live"' "$0" $$ "$1" "$2"
+cat /proc/self/mounts"""
+
+
+def test_an_unmount_also_ends_the_mount_that_the_host_has_repeated(tmp_path):
+    command = ["unshare", "--mount", "sh", "-ec", HOST, tmp_path, sys.executable, REMOVE]
+    mounts = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+    assert f"{tmp_path} " in mounts
+    assert f"{tmp_path}/live" not in mounts
