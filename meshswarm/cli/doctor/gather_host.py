@@ -42,6 +42,7 @@ from meshswarm.node.start import RosterFile, StoredRoster, start_of
 from meshswarm.pacing.wall_clock import is_clock_kept
 from meshswarm.settings import Settings, load_settings
 lazy from meshswarm.features.standby.agent.mirrored.host import lack_for_mirrors, root_of
+lazy from meshswarm.node.part_settings import agent_settings_of
 
 ANSWER_S = 4.0
 """The time for each question, such as the version of the engine."""
@@ -112,8 +113,8 @@ def gather_host(
 def _mirror_obstacle(settings: Settings, node: NodeFacts) -> str | None:
     if not node.uses_docker or os.geteuid() != 0:  # only root has mirrors
         return None
-    root = root_of(settings.agent, settings.cluster.id, settings.me.id)
-    return lack_for_mirrors(settings.agent, root)
+    root = root_of(settings.agent.volume_pool_dir, settings.cluster.id, settings.me.id)
+    return lack_for_mirrors(agent_settings_of(settings), root)
 
 
 def _bare_host(tools: HostTools, environment: Mapping[str, str], limit_s: float) -> HostFacts:

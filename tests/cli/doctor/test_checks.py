@@ -71,6 +71,15 @@ HOST_TROUBLES: dict[str, tuple[dict[str, object], tuple[str, str, str, str]]] = 
         {"key": KeyFacts(file=KEY, problem=LOOSE)},
         ("error", "key", "the key file can be read by others", f"chmod 600 {KEY}"),
     ),
+    "no xfsprogs": (
+        {"mirror_obstacle": "a program is missing: install xfsprogs"},
+        (
+            "warning",
+            "mirror",
+            "this host cannot mirror volumes, because a program is missing",
+            "install xfsprogs",
+        ),
+    ),
     "the key of another node": (
         {"key": KeyFacts(file=KEY, is_of_node=False)},
         (

@@ -25,9 +25,9 @@ LEAST_BYTES = 400 * MIB
 PACKAGES = {"mkfs.ext4": "e2fsprogs", "mkfs.xfs": "xfsprogs", "nsenter": "util-linux"}
 
 
-def root_of(settings: AgentSettings, cluster_id: str, node_id: str) -> Path:
+def root_of(pool_dir: str, cluster_id: str, node_id: str) -> Path:
     """Return the folder of a node's pool of images."""
-    return Path(settings.volume_pool_dir, f"{cluster_id}-{node_id}-mirror", "pool")
+    return Path(pool_dir, f"{cluster_id}-{node_id}-mirror", "pool")
 
 
 def lack_for_mirrors(settings: AgentSettings, root: Path) -> str:

@@ -16,7 +16,7 @@ from meshswarm.settings import Settings
 
 
 def _root(settings: Settings) -> Path:
-    return root_of(settings.agent, settings.cluster.id, settings.me.id)
+    return root_of(settings.agent.volume_pool_dir, settings.cluster.id, settings.me.id)
 
 
 def other_users(settings: Settings) -> list[str]:

@@ -72,7 +72,7 @@ class MirrorPool(GroupVolumes):
         on_facts: Callable[[], None],
     ) -> None:
         super().__init__(settings, me, labels_of, require)
-        self.root = host.root_of(settings, me.cluster_id, me.node_id)
+        self.root = host.root_of(settings.volume_pool_dir, me.cluster_id, me.node_id)
         self._settings, self._keys, self._on_facts = settings, keys, on_facts
         self._client = MirrorClient(data_dir, self.root, me.node_id)
         limits = partial(host.limits_of, settings, self.root)
