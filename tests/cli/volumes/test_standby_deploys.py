@@ -223,7 +223,8 @@ def test_the_keys_survive_config_updates_and_rollbacks(cluster):
     for line in ("service update t_db --env-add A=1", "service rollback t_db"):
         assert 0 == cluster.run(line), cluster.err
         assert (
-            StandbyPolicy(copies=2, max_loss_s=10) == cluster.view.find_service("t_db").spec.standby
+            StandbyPolicy(copies=2, max_loss_s=10, allows_loss=True)
+            == cluster.view.find_service("t_db").spec.standby
         )
 
 
