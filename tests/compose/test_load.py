@@ -106,7 +106,7 @@ FULL_SPEC = StackSpec(
             priority=5,
             max_unavailable=1,
             on_lost_node=LostNode.EMPTY,
-            standby=StandbyPolicy(copies=2, max_loss_s=30),
+            standby=StandbyPolicy(copies=2, max_loss_s=30, allows_loss=True),
             task=TaskSpec(
                 image="nginx:1.28",
                 networks=(NetworkUse(name="shop_default"),),
