@@ -18,20 +18,20 @@ from tools.sim.standby.users import StandbyUser
 LACKS = "the synchronous copy on .* lacks synced writes"
 
 BITES = {
-    mistakes.names_a_standby_that_catches_up: (1, LACKS),
     mistakes.skips_a_write: (1, "a state that never existed"),
-    mistakes.goes_on_alone: (1, LACKS),
-    mistakes.trusts_a_withdrawn_standby: (1, "a takeover lacks synced writes of epoch"),
-    mistakes.loses_without_consent: (1, "nobody agreed"),
-    mistakes.understates_the_loss: (1, "loses .* but .* are stated"),
-    mistakes.switches_without_waiting: (1, "two copies of .* can answer"),
-    mistakes.retains_nothing: (1, "no node has retained the writes"),
+    mistakes.restores_nothing: (3, "its restore should have undone"),
+    mistakes.names_a_standby_that_catches_up: (2, LACKS),
+    mistakes.goes_on_alone: (9, LACKS),
+    mistakes.trusts_a_withdrawn_standby: (9, "a takeover lacks synced writes of epoch"),
+    mistakes.loses_without_consent: (9, "nobody agreed"),
+    mistakes.understates_the_loss: (9, "loses .* but .* are stated"),
+    mistakes.switches_without_waiting: (12, "two copies of .* can answer"),
+    mistakes.retains_nothing: (9, "no node has retained the writes"),
     mistakes.retains_no_snapshot: (1, "no node has retained the snapshot"),
-    mistakes.keeps_all_snapshots: (1, "has other snapshots"),
-    mistakes.restores_nothing: (1, "its restore should have undone"),
-    mistakes.leaves_tasks_on_a_dead_mount: (1, "does not answer"),
+    mistakes.keeps_all_snapshots: (3, "has other snapshots"),
+    mistakes.leaves_tasks_on_a_dead_mount: (13, "does not answer"),
 }
-"""For each mistake: a seed that has shown it, which is tried first, and the violation."""
+"""For each mistake: the seed that is tried first, and the violation."""
 
 FURTHER = range(1, 301)
 """A change of the cluster changes what a seed shows."""

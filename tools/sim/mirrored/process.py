@@ -286,9 +286,13 @@ class SimLink:
             if self._group is not None:
                 self._group.links[self] = None
                 self._group.core.accept(self, sender)
-        if (group := self._group) is None:
+        if self._group is None:
             self.close()
-        while group is not None and self._is_open and self._under_way:
+        else:
+            self._deliver(self._group)
+
+    def _deliver(self, group: SimGroup) -> None:
+        while self._is_open and self._under_way:
             if (data := self._under_way.popleft()) is None:
                 self.close()
                 group.core.closed(self)
