@@ -132,7 +132,7 @@ class PoolCopies:
         rows: Callable[[], Mapping[str, VolumeGroup]],
         *others: RetainingPool,
     ) -> None:
-        self._pools = (pool, mirrors, *others)
+        self._pools: Sequence[RetainingPool] = (pool, mirrors, *others)
         self._pool, self._mirrors, self._rows = pool, mirrors, rows
 
     async def folder_of(self, origin: Origin, volume: str) -> Path:

@@ -15,7 +15,7 @@ from meshswarm.agent.runtimes import procfs
 from meshswarm.errors import Conflict, Invalid, NotFound, OutcomeUnknown, Unavailable
 from meshswarm.features.standby.agent.mirror import messages
 from meshswarm.features.standby.agent.mirror.messages import (
-    ASIDES,
+    CLONES,
     DEVICES,
     GroupReport,
     MirrorPeer,
@@ -185,9 +185,9 @@ class MirrorClient:
         """Describe a volume group, also one that the process has not been told of."""
         return messages.group_from(await self._ask("look", group=group))
 
-    async def revert(self, group: str, source: str, *, is_aside: bool) -> None:
-        """Replace the image by a snapshot or an aside. The next word must begin a new epoch."""
-        await self._ask("revert", group=group, source=source, is_aside=is_aside)
+    async def revert(self, group: str, source: str, *, is_clone: bool) -> None:
+        """Replace the image by a snapshot or a clone. The next word must begin a new epoch."""
+        await self._ask("revert", group=group, source=source, is_clone=is_clone)
 
     async def mount(self, group: str) -> Mounted:
         """Mount the primary's image, also in place of a failed mount."""
@@ -218,21 +218,21 @@ class MirrorClient:
         """Unmount and stop a group. If this `deletes`, its image and snapshots go too."""
         await self._ask("close", group=group, deletes=deletes)
 
-    async def set_aside(self, group: str | None, image: str, name: str) -> None:
-        """Create the *aside* `name` unless it exists: a clone of a group's image or of an aside."""
-        await self._ask("set_aside", group=group, image=image, name=name)
+    async def add_clone(self, group: str | None, image: str, name: str) -> None:
+        """Create the clone `name` unless it exists, from a group's image or from another clone."""
+        await self._ask("add_clone", group=group, image=image, name=name)
 
-    async def asides(self) -> list[str]:
-        """Return the names of the asides."""
-        return list(await self._ask("asides"))
+    async def clones(self) -> list[str]:
+        """Return the names of the clones."""
+        return list(await self._ask("clones"))
 
-    async def mount_aside(self, name: str) -> Mounted:
-        """Mount an aside, unless it is mounted."""
-        return Mounted(await self._ask("mount_aside", name=name), self._folder / ASIDES / name)
+    async def mount_clone(self, name: str) -> Mounted:
+        """Mount a clone, unless it is mounted."""
+        return Mounted(await self._ask("mount_clone", name=name), self._folder / CLONES / name)
 
-    async def delete_aside(self, name: str) -> None:
-        """Unmount and delete an aside, if it exists."""
-        await self._ask("delete_aside", name=name)
+    async def delete_clone(self, name: str) -> None:
+        """Unmount and delete a clone, if it exists."""
+        await self._ask("delete_clone", name=name)
 
     async def _ask(self, request: str, /, **arguments: object) -> Any:
         line = messages.encode(

@@ -20,7 +20,7 @@ from meshswarm.features.standby.mirror.interface import (
 VERSION = 1
 LINE_BYTES_MAX = 4 << 20
 
-DEVICES, GROUPS, ASIDES = "devices", "sets", "asides"
+DEVICES, GROUPS, CLONES = "devices", "sets", "asides"
 """The folders with each group's FUSE file, with its mount, and with those of other images."""
 
 

@@ -205,9 +205,9 @@ class ImagePool:
         self._root = self._file.root if self._file else folder
         self.groups = self._root / "groups"
         """Has a folder for each volume group."""
-        self.asides = self._root / "retained"
+        self.clones = self._root / "retained"
         """Has the images that no mirror changes: retained data, and clones that are opened."""
-        for part in (self.groups, self.asides):
+        for part in (self.groups, self.clones):
             part.mkdir(exist_ok=True)
         sync_folder(self._root)
         self._spared_bytes, self._reserve = limits.spared_bytes, self._root / "reserve"
@@ -225,7 +225,7 @@ class ImagePool:
 
     def is_empty(self) -> bool:
         """Return whether the pool has neither a volume group nor another image."""
-        return not any(any(part.iterdir()) for part in (self.groups, self.asides))
+        return not any(any(part.iterdir()) for part in (self.groups, self.clones))
 
     def delete(self, group: str) -> None:
         """Delete all images of a volume group, if it has any."""

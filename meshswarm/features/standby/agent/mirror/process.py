@@ -23,12 +23,12 @@ from typing import Any
 
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, Unavailable
 from meshswarm.features.standby.agent.mirror import guards, kernel, messages
-from meshswarm.features.standby.agent.mirror.asides import Asides
+from meshswarm.features.standby.agent.mirror.clones import Clones
 from meshswarm.features.standby.agent.mirror.group import GroupThread
 from meshswarm.features.standby.agent.mirror.guards import HELPERS
 from meshswarm.features.standby.agent.mirror.links import LinkListener
 from meshswarm.features.standby.agent.mirror.messages import (
-    ASIDES,
+    CLONES,
     DEVICES,
     GROUPS,
     VERSION,
@@ -62,8 +62,8 @@ class MirrorProcess:
         self._node_id, self._folder = node_id, folder
         self._refused_guards = guards.guard_process()
         self._pool = ImagePool(folder, limits)
-        self._asides = Asides(self._pool, folder / ASIDES)
-        for name in (DEVICES, GROUPS, ASIDES):
+        self._clones = Clones(self._pool, folder / CLONES)
+        for name in (DEVICES, GROUPS, CLONES):
             (folder / name).mkdir(exist_ok=True)
         for device in (folder / DEVICES).iterdir():  # left by a process that died
             kernel.unmount(device, kernel.MNT_FORCE | kernel.MNT_DETACH)
@@ -134,11 +134,11 @@ class MirrorProcess:
         found.call(lambda: None)
         return found.report
 
-    def revert(self, group: str, source: str, is_aside: bool) -> None:
-        """Replace the image by a clone of a snapshot, or of an image that was set aside."""
+    def revert(self, group: str, source: str, is_clone: bool) -> None:
+        """Replace the image by a snapshot, or by a clone."""
         self.close(group, deletes=False)
         found = self._open(group)
-        found.revert((self._pool.asides if is_aside else found.images.folder) / _checked(source))
+        found.revert((self._pool.clones if is_clone else found.images.folder) / _checked(source))
 
     def mount(self, group: str) -> str:
         """Mount the primary's image, and return its device."""
@@ -180,22 +180,22 @@ class MirrorProcess:
                 with suppress(FileNotFoundError):
                     (self._folder / GROUPS / group).rmdir()
 
-    def set_aside(self, group: str | None, image: str, name: str) -> None:
-        """Clone an image of a volume group, or else one that was set aside."""
-        folder = self._pool.asides if group is None else self._pool.groups / _checked(group)
-        self._asides.add(folder / _checked(image), _checked(name))
+    def add_clone(self, group: str | None, image: str, name: str) -> None:
+        """Clone an image of a volume group, or else another clone."""
+        folder = self._pool.clones if group is None else self._pool.groups / _checked(group)
+        self._clones.add(folder / _checked(image), _checked(name))
 
-    def asides(self) -> list[str]:
-        """Return the names of the images that were set aside."""
-        return self._asides.names()
+    def clones(self) -> list[str]:
+        """Return the names of the clones."""
+        return self._clones.names()
 
-    def mount_aside(self, name: str) -> str:
-        """Mount an image that was set aside, and return its device."""
-        return self._asides.mount(_checked(name))
+    def mount_clone(self, name: str) -> str:
+        """Mount a clone, and return its device."""
+        return self._clones.mount(_checked(name))
 
-    def delete_aside(self, name: str) -> None:
-        """Delete an image that was set aside."""
-        self._asides.delete(_checked(name))
+    def delete_clone(self, name: str) -> None:
+        """Delete a clone."""
+        self._clones.delete(_checked(name))
 
     def _open(self, name: str) -> GroupThread:
         if found := self._groups.get(name):
@@ -245,8 +245,8 @@ class MirrorProcess:
         for ended in futures.wait(ends, STOP_S).done:
             if error := ended.exception():
                 log.warning("cannot stop a volume group: %s", error)
-        for name in self._asides.names():
-            self._asides.unmount(name)
+        for name in self._clones.names():
+            self._clones.unmount(name)
 
     def _answer(self, connection: socket.socket) -> None:
         with connection, connection.makefile("rb") as lines:

@@ -10,7 +10,7 @@ from meshswarm.agent.volumes import folders
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.mirror.client import MirrorClient
-from meshswarm.features.standby.agent.mirror.messages import ASIDES
+from meshswarm.features.standby.agent.mirror.messages import CLONES
 from meshswarm.features.standby.agent.mirrored.host import root_of
 from meshswarm.settings import Settings
 
@@ -55,7 +55,7 @@ def end_mirror(settings: Settings, data_dir: Path) -> None:
         asyncio.run(MirrorClient(data_dir, root, settings.me.id).stop())
         # A process that was killed has left its mounts.
         sets = (group / "live" for group in root.glob("sets/*"))
-        for folder in (*sets, *root.glob(f"{ASIDES}/*")):
+        for folder in (*sets, *root.glob(f"{CLONES}/*")):
             kernel.unmount(folder, kernel.MNT_DETACH)
     except OSError as error:
         raise MeshswarmError(f"cannot unmount the mirrored volumes: {error}") from error

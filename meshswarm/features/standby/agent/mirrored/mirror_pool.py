@@ -26,7 +26,7 @@ from meshswarm.features.standby.agent.btrfs.system import PoolHealth
 from meshswarm.features.standby.agent.group_volumes import GroupVolumes
 from meshswarm.features.standby.agent.mirror.client import MirrorClient
 from meshswarm.features.standby.agent.mirror.messages import (
-    ASIDES,
+    CLONES,
     GroupReport,
     MirrorPeer,
     MirrorReport,
@@ -109,12 +109,12 @@ class MirrorPool(GroupVolumes):
     async def _meet(self) -> None:
         """Delete the clones that an earlier node was reading, and mount the others."""
         self._low_bytes = await asyncio.to_thread(host.low_bytes_of, self._settings, self.root)
-        for name in await self._client.asides():
+        for name in await self._client.clones():
             try:
                 if name.startswith((SEEN, FROZEN)):
-                    await self._client.delete_aside(name)
+                    await self._client.delete_clone(name)
                 else:
-                    await self._show_aside(name)
+                    await self._show_clone(name)
             except (MeshswarmError, OSError) as error:  # `used` raises it for those who need it
                 log.warning("cannot mount the retained data %s: %s", name, error)
 
@@ -213,15 +213,15 @@ class MirrorPool(GroupVolumes):
         """Replace the image by a snapshot or by retained data."""
         name = image_name(source) if isinstance(source, int) else source.id
         async with self._process() as client:
-            await client.revert(group_id, name, is_aside=not isinstance(source, int))
+            await client.revert(group_id, name, is_clone=not isinstance(source, int))
 
     async def close(self, group_id: str, *, deletes: bool = False) -> None:
         """End the node's role in the group. If this `deletes`, the image and snapshots go too."""
         if await self._session.exists():
             async with self._process() as client:
-                for name in await client.asides() if deletes else ():
+                for name in await client.clones() if deletes else ():
                     if name.startswith(f"{SEEN}{group_id}-"):
-                        await client.delete_aside(name)
+                        await client.delete_clone(name)
                 await client.close(group_id, deletes=deletes)
         self._note_group(group_id, None)
 
@@ -280,13 +280,13 @@ class MirrorPool(GroupVolumes):
         """Yield the folder of the group's volumes in a new clone, which ends with the block."""
         name = f"{FROZEN}{group_id}"
         async with self._process() as client:
-            await client.delete_aside(name)
+            await client.delete_clone(name)
             await client.sync(group_id)
-            await client.set_aside(group_id, IMAGE, name)
+            await client.add_clone(group_id, IMAGE, name)
             try:
-                yield await self._show_aside(name) / "volumes"
+                yield await self._show_clone(name) / "volumes"
             finally:
-                await client.delete_aside(name)
+                await client.delete_clone(name)
 
     # --- snapshots and retained data --------------------------------------------------------------
 
@@ -305,7 +305,7 @@ class MirrorPool(GroupVolumes):
     async def delete_snapshot(self, group_id: str, snapshot: int) -> None:
         """Delete a snapshot on the primary and its standbys."""
         async with self._process() as client:
-            await client.delete_aside(f"{SEEN}{group_id}-{snapshot}")
+            await client.delete_clone(f"{SEEN}{group_id}-{snapshot}")
             await client.delete_snapshot(group_id, image_name(snapshot))
 
     async def show_snapshot(self, group_id: str, snapshot: int) -> Path | None:
@@ -313,17 +313,17 @@ class MirrorPool(GroupVolumes):
         if snapshot not in await self.snapshots(group_id):
             return None
         async with self._process() as client:
-            await client.set_aside(group_id, image_name(snapshot), f"{SEEN}{group_id}-{snapshot}")
-            return await self._show_aside(f"{SEEN}{group_id}-{snapshot}")
+            await client.add_clone(group_id, image_name(snapshot), f"{SEEN}{group_id}-{snapshot}")
+            return await self._show_clone(f"{SEEN}{group_id}-{snapshot}")
 
     async def clone(self, source: Path, target: Path) -> None:
-        """Let `target` show a writable clone of `source`, unless it does. Both are asides."""
+        """Let `target` show a writable clone of `source`, unless it does. Both are in `asides`."""
         async with self._process() as client:
-            await client.set_aside(None, source.name, target.name)
-            await self._show_aside(target.name)
+            await client.add_clone(None, source.name, target.name)
+            await self._show_clone(target.name)
 
-    async def _show_aside(self, name: str) -> Path:
-        mounted = await self._client.mount_aside(name)
+    async def _show_clone(self, name: str) -> Path:
+        mounted = await self._client.mount_clone(name)
         engine = [await self._do(self._engine.pid)] if name.startswith(OPENED) else []
         await host.expose(mounted, (*engine, os.getpid()))
         return mounted.folder
@@ -336,38 +336,38 @@ class MirrorPool(GroupVolumes):
     async def _showing(self, prefix: str) -> AsyncIterator[None]:
         if await self._session.exists():
             async with self._process() as client:
-                for name in await client.asides():
+                for name in await client.clones():
                     if name.startswith(prefix) and not name.startswith((SEEN, FROZEN)):
-                        await self._show_aside(name)
+                        await self._show_clone(name)
         with translated(self._where):
             yield
 
     async def retained(self, group_id: str, epoch: int) -> RetainedData | None:
         """Return the retained data of this epoch; None if there is none."""
         async with self._showing(f"{group_id}.{epoch}."):
-            return await self._do(retained_of, self.root / ASIDES, group_id, epoch)
+            return await self._do(retained_of, self.root / CLONES, group_id, epoch)
 
     async def retain_image(self, group_id: str, epoch: int) -> None:
         """Create retained data from the image, unless the node retains data of this epoch."""
         head = f"{group_id}.{epoch}."
         async with self._process() as client:
-            if not any(name.startswith(head) for name in await client.asides()):
-                await client.set_aside(group_id, IMAGE, f"{head}{time.time_ns() // 1_000_000}")
+            if not any(name.startswith(head) for name in await client.clones()):
+                await client.add_clone(group_id, IMAGE, f"{head}{time.time_ns() // 1_000_000}")
 
     async def retain_snapshot(self, group_id: str, snapshot: KeptSnapshot) -> None:
         """Create retained data from a snapshot, unless that was done before."""
         name = id_of_snapshot(group_id, snapshot.name)
         async with self._process() as client:
-            await client.set_aside(group_id, image_name(snapshot.position), name)
-            folder = await self._show_aside(name)
+            await client.add_clone(group_id, image_name(snapshot.position), name)
+            folder = await self._show_clone(name)
             await self._do(replace_file, folder / LABEL_FILE, snapshot.label.encode())
 
     async def discard_retained(self, retained: RetainedData) -> None:
         """Delete retained data."""
-        await self.discard(self.root / ASIDES / retained.id)
+        await self.discard(self.root / CLONES / retained.id)
 
     async def discard(self, path: Path) -> None:
         """Delete the clone that is shown at this path, if it exists."""
         if await self._session.exists():
             async with self._process() as client:
-                await client.delete_aside(path.name)
+                await client.delete_clone(path.name)

@@ -17,23 +17,23 @@ from meshswarm.formats.durable_file import sync_folder
 _DRAFT = ".new"
 
 
-class Asides:
-    """The images in a pool's `asides`, each with its mount in `folder`."""
+class Clones:
+    """The images in a pool's `clones`, each with its mount in `folder`."""
 
     def __init__(self, pool: ImagePool, folder: Path) -> None:
         self._pool, self._folder, self._changing = pool, folder, threading.Lock()
-        (pool.asides / _DRAFT).unlink(missing_ok=True)
+        (pool.clones / _DRAFT).unlink(missing_ok=True)
 
     def names(self) -> list[str]:
         """Return the names of all images."""
-        return sorted(path.name for path in self._pool.asides.iterdir() if path.name != _DRAFT)
+        return sorted(path.name for path in self._pool.clones.iterdir() if path.name != _DRAFT)
 
     def add(self, source: Path, name: str) -> None:
         """Clone an image of the pool, unless a clone of this name exists.
 
         Linux clones a file between two writes, so the clone is a state that once existed.
         """
-        image, draft = self._pool.asides / name, self._pool.asides / _DRAFT
+        image, draft = self._pool.clones / name, self._pool.clones / _DRAFT
 
         def clone() -> None:
             with opened(source) as original, opened(draft, os.O_RDWR | os.O_CREAT) as copy:
@@ -51,7 +51,7 @@ class Asides:
 
     def mount(self, name: str) -> str:
         """Mount an image unless it is mounted, and return its loop device."""
-        image, place = self._pool.asides / name, self._folder / name
+        image, place = self._pool.clones / name, self._folder / name
         with self._changing, opened(image, os.O_RDWR) as file:
             loop, device = kernel.find_loop(image) or kernel.attach_loop(file)
             try:
@@ -73,5 +73,5 @@ class Asides:
         """Unmount and delete an image, if it exists."""
         with self._changing:
             self.unmount(name)
-            self._pool.insist(lambda: (self._pool.asides / name).unlink(missing_ok=True))
-            sync_folder(self._pool.asides)
+            self._pool.insist(lambda: (self._pool.clones / name).unlink(missing_ok=True))
+            sync_folder(self._pool.clones)
