@@ -53,12 +53,12 @@ def dev(hosts: Fleet) -> Iterator[Dev]:
     eventually(lambda: not any(hosts.running(service) for service in ("t_web", *EVERY)))
 
 
-def are_ready(hosts: Fleet) -> bool:
+def are_ready(hosts: Fleet, count: int = 3) -> bool:
     try:
         rows = view(hosts).nodes.values()
     except Unavailable:
         return False
-    return [NodeState.READY] * 3 == [row.state for row in rows]
+    return [NodeState.READY] * count == [row.state for row in rows]
 
 
 def compose(shell: str, more: str, below: str = "") -> str:

@@ -65,7 +65,7 @@ class Scene:
 
     def __init__(self, hosts: Fleet) -> None:
         self.hosts, self.cli = hosts, Dev(hosts.folder)
-        eventually(lambda: are_ready(hosts))
+        eventually(lambda: are_ready(hosts, len(hosts.names)))
 
     def deploy(self, *volumes: str, standby: bool) -> None:
         mounts = ", ".join(f"{name}:/{name}" for name in volumes)

@@ -139,7 +139,9 @@ def mounted_by_containers() -> set[str]:
     found: set[str] = set()
     for pid in filter(_containers_of, filter(str.isdigit, os.listdir("/proc"))):
         with suppress(OSError), open(f"/proc/{pid}/mountinfo", errors="replace") as file:
-            found.update(line.split()[3] for line in file)  # or the process has ended
+            mounts = (line.split()[3:5] for line in file)  # or the process has ended
+            # A container that sees the host's mounts also has those in Docker's folders.
+            found.update(root for root, place in mounts if not place.endswith(f"{root}/_data"))
     return found
 
 

@@ -10,8 +10,6 @@ import json
 import logging
 import re
 import shutil
-import socket
-import struct
 import subprocess
 import time
 from collections.abc import Awaitable, Callable, Mapping
@@ -187,30 +185,12 @@ RESTART_AGAIN_S = 300.0
 """The least time between two restarts of the engine by this node."""
 
 _SOCKETS_OF_UNIT = ("/run/docker.sock", "/var/run/docker.sock")
-_CREDENTIALS = struct.Struct("=iII")
 
 
 class PoolEngine(VolumeEngine):
     """The engine's volumes that point into a pool. Removing one of them deletes no data."""
 
     _restart_at_s = 0.0
-
-    def pid(self) -> int:
-        """Return the process that listens for the engine.
-
-        :raises Conflict: unless it is a process of root on this host.
-        """
-        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
-            path = getattr(client.get_adapter(client.base_url), "socket_path", None)
-        if path is not None:
-            with socket.socket(socket.AF_UNIX) as peer:
-                peer.settimeout(5)
-                peer.connect(path)
-                answer = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-            pid, uid, _ = _CREDENTIALS.unpack(answer)
-            if pid and uid == 0:
-                return int(pid)
-        raise Conflict("the engine is remote or rootless: use one that runs as root on this host")
 
     def point(self, name: str, folder: Path, labels: Mapping[str, str]) -> None:
         """Create a volume that shows the folder. No container starts while that is missing."""

@@ -1,16 +1,18 @@
 """End the mirror process of a node that is being uninstalled. The pool and its data stay."""
 
 import asyncio
+import os
 from contextlib import closing
 from pathlib import Path
 
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.agent.volumes import folders
+from meshswarm.agent.volumes import folders, mountpoints
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.mirror.client import MirrorClient
 from meshswarm.features.standby.agent.mirror.messages import CLONES
+from meshswarm.features.standby.agent.mirrored.engine_folders import guards_of
 from meshswarm.features.standby.agent.mirrored.host import root_of
 from meshswarm.settings import Settings
 
@@ -52,6 +54,8 @@ def end_mirror(settings: Settings, data_dir: Path) -> None:
     """
     root = _root(settings)
     try:
+        for _, guard in guards_of(os.getpid(), settings.me.id):
+            mountpoints.remove(os.getpid(), guard)
         asyncio.run(MirrorClient(data_dir, root, settings.me.id).stop())
         # A process that was killed has left its mounts.
         sets = (group / "live" for group in root.glob("sets/*"))

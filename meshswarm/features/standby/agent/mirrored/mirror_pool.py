@@ -33,6 +33,7 @@ from meshswarm.features.standby.agent.mirror.messages import (
     VolumeState,
 )
 from meshswarm.features.standby.agent.mirrored import host
+from meshswarm.features.standby.agent.mirrored.engine_folders import EngineFolders
 from meshswarm.features.standby.agent.mirrored.session import MirrorSession
 from meshswarm.features.standby.mirror.frames import image_name, snapshots_in
 from meshswarm.features.standby.mirror.interface import IMAGE, MirrorRole, MirrorStatus, Roles
@@ -76,6 +77,7 @@ class MirrorPool(GroupVolumes):
         self._settings, self._keys, self._on_facts = settings, keys, on_facts
         self._client = MirrorClient(data_dir, self.root, me.node_id)
         limits = partial(host.limits_of, settings, self.root)
+        self._folders = EngineFolders(self._engine, self._calls, self.root, me.node_id)
         self._session = MirrorSession(self._client, self.root, limits)
         self._session.on_report, self._session.on_start = self._note, self._meet
         self._session.on_failure = lambda: self.health.note(0, 0, is_read_only=True)
@@ -95,10 +97,16 @@ class MirrorPool(GroupVolumes):
 
     async def run(self) -> None:
         """Keep the mirror process running while the pool has data, until cancelled."""
+        attach = partial(self.attach, adopts=False, must_exist=True)
         try:
-            await self._session.run()
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._folders.run(self._is_mounted, attach), name="folders")
+                await self._session.run()
         finally:
             self._engine.close()
+
+    def _is_mounted(self, group_id: str) -> bool:
+        return self._reports.get(group_id, _NOTHING).volume is VolumeState.MOUNTED
 
     @asynccontextmanager
     async def _process(self) -> AsyncIterator[MirrorClient]:
@@ -218,6 +226,7 @@ class MirrorPool(GroupVolumes):
     async def close(self, group_id: str, *, deletes: bool = False) -> None:
         """End the node's role in the group. If this `deletes`, the image and snapshots go too."""
         if await self._session.exists():
+            await self._folders.withdraw(group_id)
             async with self._process() as client:
                 for name in await client.clones() if deletes else ():
                     if name.startswith(f"{SEEN}{group_id}-"):
@@ -250,7 +259,16 @@ class MirrorPool(GroupVolumes):
             await host.expose(mounted, (await self._do(self._engine.pid), os.getpid()))
             for name in LIVE_FOLDERS:
                 await self._do(partial((mounted.folder / name).mkdir, exist_ok=True))
+        self._folders.admit(group_id)
         await self.look(group_id)
+
+    async def attach(self, group_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
+        """Let the engine's volume show its folder of the live data, also without a container."""
+        async with self._in_place():
+            await self._do(self._folders.remove_if_stripped, group_id, volume)
+        await super().attach(group_id, volume, adopts=adopts, must_exist=must_exist)
+        async with self._volume_locks[group_id], self._in_place():
+            await self._do(self._folders.show, group_id, volume)
 
     async def sync(self, group_id: str) -> None:
         """Return once the synchronous standbys have all that was written to the live data."""
@@ -261,6 +279,7 @@ class MirrorPool(GroupVolumes):
         """Unmount the live data within seconds. Its remaining users get errors."""
         if (await self.look(group_id)).volume is VolumeState.UNMOUNTED:
             return
+        await self._folders.withdraw(group_id)
         async with self._process() as client:
             with suppress(Unavailable, TimeoutError):  # the next mount replays the journal
                 async with asyncio.timeout(UNMOUNT_S):
