@@ -39,6 +39,8 @@ class EngineFolders:
     def __init__(self, engine: PoolEngine, calls: Calls, root: Path, node_id: str) -> None:
         self._engine, self._calls, self._root, self._node_id = engine, calls, root, node_id
         self._process: procfs.Mark | None = None
+        self._guarded: procfs.Mark | None = None
+        """The engine's process for which all volumes have been guarded."""
         self._mounted: set[str] = set()
         self._has_mounted = asyncio.Event()
 
@@ -111,12 +113,13 @@ class EngineFolders:
                 elif groups := set(filter(is_sound, self._mounted)):
                     await self._mend(groups, attach)
         finally:  # at a shutdown, the mirror process unmounts the images after the node's end
-            if self._mounted and await asyncio.to_thread(host_shuts_down):
+            if len(self._mounted) > 0 and await asyncio.to_thread(host_shuts_down):
                 for group_id in sorted(self._mounted):
                     await self.withdraw(group_id)
 
     async def _mend(self, groups: set[str], attach: Callable[[str, str], Awaitable[None]]) -> None:
         try:
+            await self._calls.finish(self._guard_all, groups)
             for group_id, guard in await self._calls.run(self._outdated, groups):
                 volume = guard.mountpoint.parent.name
                 await self._calls.finish(self._renew, group_id, guard)
@@ -124,6 +127,15 @@ class EngineFolders:
                     await attach(group_id, volume)
         except _FAULTS as error:  # the start of a task meets the same fault, and reports it
             log.debug("cannot show mirrored volumes in Docker's folders: %s", error)
+
+    def _guard_all(self, groups: set[str]) -> None:
+        """Guard the volumes for a new engine. One that ends may unmount its whole folder."""
+        self._pid()
+        if (process := self._process) != self._guarded:
+            for group_id in groups:
+                for volume in self._engine.volumes_of(group_id):
+                    self.show(group_id, volume)
+            self._guarded = process
 
     def _outdated(self, groups: set[str]) -> list[tuple[str, Guard]]:
         return [
