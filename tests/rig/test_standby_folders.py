@@ -27,7 +27,7 @@ def scene() -> Iterator[Scene]:
 def test_dockers_folder_has_the_files_of_a_stopped_app_and_docker_cannot_delete_them(scene):
     hosts, engine = scene.hosts, scene.hosts.engines["a"]
     scene.deploy("new", standby=True)
-    scene.shell("echo app > /new/file; sync")
+    scene.shell("echo app > /new/file")
     data = engine.docker("volume", "inspect", "--format={{.Mountpoint}}", "t_new")
 
     def is_shown(text="app\nscript\n") -> bool:

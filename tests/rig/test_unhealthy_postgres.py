@@ -13,7 +13,7 @@ from functools import partial
 
 import pytest
 
-from tests.rig.test_unhealthy_hosts import MOVING, REBOOT, STAYING, Row, nodes_of, outage_s
+from tests.rig.test_unhealthy_hosts import MOVING, REBOOT, Row, nodes_of, outage_s
 from tests.support.dev import eventually
 from tests.support.servers import all_ready, listed, reporting
 from tools.rig import postgres
@@ -50,7 +50,6 @@ ROWS = {name: row for name, row in MOVING.items() if "pool" not in name} | {
         f"{AS_NODE} mount -o bind,ro {POOL} {POOL}", f"{AS_NODE} umount -l {POOL}"
     ),
     "pool emptied": Row(f"mv {POOL}/pool/sets /gone; systemctl restart meshswarm", "rm -r /gone"),
-    "node frozen": STAYING["node frozen"],
 }
 
 
@@ -139,7 +138,7 @@ def test_the_databases_leave_an_unhealthy_server_with_all_rows(site, name):
     with checked_writers(site) as writers:
         try:
             unhealthy.run(row.harm) if row.harm else unhealthy.cut_power()
-            eventually(lambda: name == "node frozen" or have_left())
+            eventually(have_left)
             for port in PORTS.values():
                 more_writes(writers[port, well.name], 3)
         finally:

@@ -352,6 +352,8 @@ class EngineStorage(EngineConnection):
         """Remove an image or volume, never by force. Raises `Conflict` if the engine refuses."""
         adopted = self._adopted_by(item.id) if item.slot else ""
         why = (adopted and self._delete(item.kind, adopted)) or self._delete(item.kind, item.id)
+        if item.kind is ItemKind.VOLUME and self.lifts_guard(item.id, why):
+            why = self._delete(item.kind, item.id)
         if item.names and ("multiple repositories" in why or "child images" in why):
             # Without force, such an image only goes name by name.
             why = next(filter(None, (self._delete(item.kind, name) for name in item.names)), "")

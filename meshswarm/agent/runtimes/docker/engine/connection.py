@@ -8,9 +8,12 @@ version is negotiated. No lock is held during a call: each caller waits only for
 import contextlib
 import os
 import re
+import socket
+import struct
 import threading
 from collections.abc import Iterator, Mapping
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import requests
@@ -24,6 +27,8 @@ from docker.utils.config import find_config_file, load_general_config
 from meshswarm.agent.runtimes.docker.engine.cli_settings import default_address
 from meshswarm.agent.runtimes.docker.engine.errors import failure_of
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.agent.volumes import mountpoints
+from meshswarm.errors import Conflict
 from meshswarm.model.task import Reason
 
 QUESTION_S = 15.0
@@ -31,6 +36,8 @@ QUESTION_S = 15.0
 
 CHANGE_S = 60.0
 """How long to wait for a change. A slow engine takes tens of seconds to create a container."""
+
+_CREDENTIALS = struct.Struct("=iII")
 
 
 class EngineConnection:
@@ -59,6 +66,36 @@ class EngineConnection:
         """Ask the engine the cheapest of all questions."""
         with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
             client.ping()
+
+    def pid(self) -> int:
+        """Return the process that listens for the engine.
+
+        :raises Conflict: unless it is a process of root on this host.
+        """
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            path = getattr(client.get_adapter(client.base_url), "socket_path", None)
+        if path is not None:
+            with socket.socket(socket.AF_UNIX) as peer:
+                peer.settimeout(5)
+                peer.connect(path)
+                answer = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+            pid, uid, _ = _CREDENTIALS.unpack(answer)
+            if pid and uid == 0:
+                return int(pid)
+        raise Conflict("the engine is remote or rootless: use one that runs as root on this host")
+
+    def lifts_guard(self, volume: str, refusal: str) -> bool:
+        """Remove the volume's guard if that has made its removal fail, and return whether it had.
+
+        The engine gets as far as the guard only if no container has the volume.
+        """
+        if "read-only file system" not in refusal:
+            return False
+        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
+            mountpoint = Path(client.inspect_volume(volume)["Mountpoint"])
+        if guard := mountpoints.guards(pid := self.pid()).get(mountpoint):
+            mountpoints.remove(pid, guard)
+        return guard is not None
 
     def read_traits(self) -> None:
         """Read the engine's abilities again, since a reload of its settings may change them."""

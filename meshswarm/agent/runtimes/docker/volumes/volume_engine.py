@@ -12,7 +12,6 @@ import posixpath
 import secrets
 import shutil
 import socket
-import struct
 import tarfile
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -34,7 +33,7 @@ from meshswarm.agent.runtimes.docker.containers.spec import (
 )
 from meshswarm.agent.runtimes.docker.engine.calls import GO_DIRECTORY, GO_LINK, Engine, Json
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.agent.volumes import folders, mountpoints
+from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.ids import ClusterId, NodeId, ServiceId
 from meshswarm.model.task import Reason
@@ -48,8 +47,6 @@ PIECE_BYTES = 256 << 10
 FULL_BYTES = 1 << 20
 """File systems refuse new folders a little before their last block is used."""
 
-_CREDENTIALS = struct.Struct("=iII")
-
 
 class VolumeEngine(Engine):
     """An engine's volumes. Other nodes and other people may use the engine too."""
@@ -61,38 +58,14 @@ class VolumeEngine(Engine):
         self.await_log: Callable[[str], None] = lambda container: None
         """Blocks while the node still needs the log of this ended container."""
 
-    def pid(self) -> int:
-        """Return the process that listens for the engine.
-
-        :raises Conflict: unless it is a process of root on this host.
-        """
-        with self._questions(Reason.RUNTIME_UNAVAILABLE) as client:
-            path = getattr(client.get_adapter(client.base_url), "socket_path", None)
-        if path is not None:
-            with socket.socket(socket.AF_UNIX) as peer:
-                peer.settimeout(5)
-                peer.connect(path)
-                answer = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-            pid, uid, _ = _CREDENTIALS.unpack(answer)
-            if pid and uid == 0:
-                return int(pid)
-        raise Conflict("the engine is remote or rootless: use one that runs as root on this host")
-
     def drop_volume(self, name: str) -> None:
         """Remove a volume, and its guard if it has one, unless a container has the volume."""
         try:
             super().drop_volume(name)
         except RuntimeFailure as failure:
-            # The engine gets as far as the guard only if no container has the volume.
-            if "read-only file system" not in failure.message or not self._remove_guard(name):
+            if not self.lifts_guard(name, failure.message):
                 raise
             super().drop_volume(name)
-
-    def _remove_guard(self, name: str) -> bool:
-        pid, found = self.pid(), self.volume(name)
-        if guard := found and mountpoints.guards(pid).get(Path(found["Mountpoint"])):
-            mountpoints.remove(pid, guard)
-        return bool(guard)
 
     def remove_ended(self, container: str) -> None:
         """Remove the container of an ended task, which is in the way of its volume."""
