@@ -66,7 +66,7 @@ class Life(UncheckedWorld, pool_world.World):
         self, round_ms: int = DAY_MS, *, start_ms: int = NOW_MS, keep: Keep | None = DEFAULT_KEEP
     ) -> None:
         ModelWorld.__init__(self, *SERVERS)
-        self.slow, self.rounds = set(), 0
+        self.slow, self.lagging, self.rounds = set(), set(), 0
         self.now_ms = self._start_ms = start_ms
         self._round_ms = round_ms
         self.view = evolve(self.view, clock_ms=start_ms)
