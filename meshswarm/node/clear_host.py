@@ -7,9 +7,9 @@ from meshswarm.agent.leftovers import leave_overlay, remove_containers
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.features.entry.agent.keepalived import Keepalived
 from meshswarm.features.standby.agent import deputy
-from meshswarm.features.standby.agent.mirrored.leftovers import end_mirror, other_users
 from meshswarm.model.service import RuntimeKind
 from meshswarm.node.datadir import DataDir
+from meshswarm.node.mirror_leftovers import end_mirror, other_users
 from meshswarm.settings import Settings, load_settings
 
 _USUAL_SOCKET = Path("/run/docker.sock")

@@ -13,10 +13,11 @@ import subprocess
 import pytest
 
 from meshswarm.agent.network import programs
+from meshswarm.agent.runtimes.docker.engine import connection
 from meshswarm.agent.runtimes.process import output
 from meshswarm.agent.volumes import folders
 from meshswarm.features.standby.agent import deputy
-from meshswarm.features.standby.agent.btrfs import live_volumes, system
+from meshswarm.features.standby.agent.btrfs import system
 from meshswarm.formats import linux_calls
 from meshswarm.mesh import connections
 from meshswarm.node import process_files
@@ -57,7 +58,7 @@ LAYOUTS = {
     "btrfs_ioctl_get_subvol_rootref_args": (system._ROOTREFS, "num_items"),
     "btrfs_ioctl_fs_info_args": (system._FILE_SYSTEM_INFO, "fsid"),
     "btrfs_ioctl_dev_info_args": (system._DEVICE_INFO, "devid bytes_used total_bytes"),
-    "ucred": (live_volumes._CREDENTIALS, "pid uid gid"),
+    "ucred": (connection._CREDENTIALS, "pid uid gid"),
     "linger": (struct.Struct("ii"), "l_onoff l_linger"),
 }
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from meshswarm.features.standby.agent.mirror.client import MirrorClient
-from meshswarm.features.standby.agent.mirrored.leftovers import other_users
+from meshswarm.node.mirror_leftovers import other_users
 from meshswarm.settings import load_settings
 from tests.rig.test_standby import Scene
 from tests.support.dev import eventually

@@ -1,6 +1,6 @@
 """A mirrored volume as a share of a plain folder, by turns on the same disk. Takes root.
 
-    python3 tools/run.py bench mirror [--rounds 3] [--seconds 3] [--only pgbench-1 bulk]
+    python3 tools/run.py bench mirror [--rounds 3] [--seconds 3] [--only pgbench-1 bulk] [--peer]
 
 Both mirror processes run on this machine, so they share its cores and its disk. The standby is
 synchronous, the stream is encrypted, and a snapshot is taken before each round.
@@ -8,29 +8,40 @@ synchronous, the stream is encrypted, and a snapshot is taken before each round.
 pgbench-1, pgbench-4   transactions a second, with one client and with four
 random                 writes of 4 KiB a second by fio, 16 at a time, with a sync after each 32
 commits                writes of 4 KiB a second by fio, each with a sync
+mariadb, sqlite        inserts a second, each in a transaction of its own
 bulk                   MiB a second of one writer, which syncs at its end
+files                  files of 4 KiB a second, written into a tree that is then synced
+cold                   MiB a second of one reader, with an empty page cache
+
 `cpu_us` is the processor time of the primary's and the standby's process for each of these units.
+`bytes` is what each of the two nodes writes to the disk, as a multiple of a plain folder's bytes.
+`--peer` adds ext4 on QEMU's mirror, which is not encrypted, and has no snapshots.
 """
 
 import argparse
 import asyncio
+import itertools
 import json
 import os
 import re
+import shutil
+import sqlite3
 import statistics
 import tempfile
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 
-from tests.support.mirrors import GROUP, MirrorLog, mirror_nodes, sh
+from tests.support.mirrors import GROUP, MirrorLog, mirror_nodes, sh, until
+from tools.bench._mirror_peer import PROGRAMS, qemu_mirror
 from tools.bench.lab import emit
-from tools.rig import debian, postgres
+from tools.rig import debian, packages, postgres
+from tools.rig.database_images import MARIADB_PACKAGES
 
-BULK_MIB = 256
+BULK_MIB, INSERTS, FILES = 256, 2_000, 5_000
 AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
 
 type Work = Callable[[Path, int], Awaitable[tuple[float, float]]]
@@ -69,13 +80,94 @@ async def fio(options: tuple[str, ...], folder: Path, seconds: int) -> tuple[flo
     return writes["total_ios"], writes["runtime"] / 1000
 
 
+@asynccontextmanager
+async def mariadb_server(home: Path, folder: Path) -> AsyncIterator[None]:
+    """Run MariaDB with an empty table. Its data and its socket are in the folder."""
+    (data := folder / "mariadb").mkdir()
+    options = ("--no-defaults", f"--basedir={home}/usr", f"--datadir={data}", "--user=root")
+    local = ("--skip-networking", "--skip-grant-tables", f"--socket={data}/socket")
+    await sh(*_with_libraries(home), f"{home}/usr/bin/mariadb-install-db", *options)
+    command = (*_with_libraries(home), f"{home}/usr/sbin/mariadbd", *options, *local)
+    server = await asyncio.create_subprocess_exec(*command, stderr=asyncio.subprocess.DEVNULL)
+    try:
+        await until((data / "socket").exists)
+        await _ask(home, folder, "create database shop; create table shop.orders (note text)")
+        yield
+    finally:
+        server.kill()
+        await server.wait()
+
+
+def _with_libraries(home: Path) -> tuple[str, str]:
+    return "env", f"LD_LIBRARY_PATH={':'.join(map(str, home.glob('**/*-linux-gnu')))}"
+
+
+async def _ask(home: Path, folder: Path, statements: str) -> None:
+    client = (f"{home}/usr/bin/mariadb", "--no-defaults", f"--socket={folder}/mariadb/socket")
+    await sh(*_with_libraries(home), *client, "-e", statements)
+
+
+async def mariadb(home: Path, folder: Path, _: int) -> tuple[float, float]:
+    """Insert rows into InnoDB."""
+    began = time.monotonic()
+    await _ask(home, folder, "use shop;" + "insert into orders values ('new');" * INSERTS)
+    return INSERTS, time.monotonic() - began
+
+
+async def sqlite(folder: Path, _: int) -> tuple[float, float]:
+    """Insert rows, with SQLite's log and its default of a sync for each commit."""
+    with closing(sqlite3.connect(folder / "shop.db", autocommit=True)) as shop:
+        shop.executescript("pragma journal_mode=wal; create table if not exists orders (note)")
+        began = time.monotonic()
+        shop.executemany("insert into orders values (?)", [("new",)] * INSERTS)
+        return INSERTS, time.monotonic() - began
+
+
+async def _write_big(folder: Path) -> None:
+    await sh("dd", "if=/dev/zero", f"of={folder}/big", "bs=1M", f"count={BULK_MIB}", "conv=fsync")
+
+
+async def _remove(path: Path) -> None:
+    await sh("sh", "-c", 'rm -r "$0"; sync -f "$1"', path, path.parent)
+
+
 async def bulk(folder: Path, _: int) -> tuple[float, float]:
     """Write a large file."""
     began = time.monotonic()
-    await sh("dd", "if=/dev/zero", f"of={folder}/big", "bs=1M", f"count={BULK_MIB}", "conv=fsync")
+    await _write_big(folder)
     taken_s = time.monotonic() - began
-    await sh("sh", "-c", 'rm "$0/big"; sync -f "$0"', folder)
+    await _remove(folder / "big")
     return BULK_MIB, taken_s
+
+
+async def cold(folder: Path, _: int) -> tuple[float, float]:
+    """Read a large file that is not cached."""
+    await _write_big(folder)
+    await sh("dd", f"if={folder}/big", "iflag=nocache", "count=0")
+    began = time.monotonic()
+    await sh("dd", f"if={folder}/big", "of=/dev/null", "bs=1M")
+    taken_s = time.monotonic() - began
+    await _remove(folder / "big")
+    return BULK_MIB, taken_s
+
+
+async def files(folder: Path, _: int) -> tuple[float, float]:
+    """Write a tree of small files, as the unpacking of an app does."""
+    began = time.monotonic()
+    for number in range(FILES):
+        (part := folder / "tree" / str(number // 100)).mkdir(parents=True, exist_ok=True)
+        (part / str(number)).write_bytes(b"x" * 4096)
+    await sh("sync", "-f", folder)
+    taken_s = time.monotonic() - began
+    await _remove(folder / "tree")
+    return FILES, taken_s
+
+
+def written_bytes(folder: Path) -> int:
+    """Return how much has been written to the device of this folder."""
+    device = folder.stat().st_dev
+    counters = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text()
+    return 512 * int(counters.split()[6])
 
 
 def cpu_s(pid: int) -> float:
@@ -84,43 +176,66 @@ def cpu_s(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-async def measure(top: Path, programs: Path, options: argparse.Namespace) -> None:
-    """Print a line for each kind of work."""
-    works: dict[str, Work] = {
+def works_of(programs: Path, maria: Path) -> dict[str, Work]:
+    """Return each kind of work by its name."""
+    return {
         "pgbench-1": partial(pgbench, programs, 1),
         "pgbench-4": partial(pgbench, programs, 4),
         "random": partial(fio, ("--ioengine=libaio", "--iodepth=16", "--fdatasync=32")),
         "commits": partial(fio, ("--fdatasync=1",)),
+        "mariadb": partial(mariadb, maria),
+        "sqlite": sqlite,
         "bulk": bulk,
+        "files": files,
+        "cold": cold,
     }
-    works = {name: works[name] for name in options.only or works}
-    plain, mirrored = top / "plain", top / "mirrored"
+
+
+async def measure(top: Path, programs: Path, maria: Path, options: argparse.Namespace) -> None:
+    """Print a line for each kind of work."""
+    works = {k: v for k, v in works_of(programs, maria).items() if k in (options.only or [k])}
+    sides = {side: top / side for side in ("plain", "mirrored", *["qemu"] * options.peer)}
     figures: dict[tuple[str, str], list[float]] = defaultdict(list)
     async with mirror_nodes(top) as nodes, AsyncExitStack() as stack:
-        await sh("mkdir", plain, mirrored)
-        await sh("mount", "--bind", await MirrorLog(nodes).begin(64 << 30), mirrored)
-        stack.push_async_callback(sh, "umount", "--lazy", mirrored)
-        if any(name.startswith("pgbench") for name in works):
-            for folder in (plain, mirrored):
+        await sh("mkdir", *sides.values())
+        await sh("mount", "--bind", await MirrorLog(nodes).begin(1 << 40), sides["mirrored"])
+        stack.push_async_callback(sh, "umount", "--lazy", sides["mirrored"])
+        if options.peer:
+            await stack.enter_async_context(qemu_mirror(top, sides["qemu"]))
+        for folder in sides.values():
+            if any(name.startswith("pgbench") for name in works):
                 await stack.enter_async_context(database(programs, folder))
+            if "mariadb" in works:
+                await stack.enter_async_context(mariadb_server(maria, folder))
         processes = filter(None, (node.client.process for node in nodes))
         pids = dict(zip(("primary", "standby"), (mark.pid for mark in processes), strict=True))
         for _ in range(options.rounds):
             await nodes[0].client.snapshot(GROUP)
-            for name, work in works.items():
-                count, taken_s = await work(plain, options.seconds)
-                figures[name, "plain"].append(count / taken_s)
-                before = {role: cpu_s(pid) for role, pid in pids.items()}
-                count, taken_s = await work(mirrored, options.seconds)
-                figures[name, "mirrored"].append(count / taken_s)
-                for role, pid in pids.items():
+            for (name, work), (side, folder) in itertools.product(works.items(), sides.items()):
+                before, written = {x: cpu_s(pid) for x, pid in pids.items()}, written_bytes(top)
+                count, taken_s = await work(folder, options.seconds)
+                figures[name, side].append(count / taken_s)
+                figures[name, f"{side} bytes"].append((written_bytes(top) - written) / count)
+                for role, pid in pids.items() if side == "mirrored" else ():
                     figures[name, role].append(1e6 * (cpu_s(pid) - before[role]) / count)
-    medians = {key: statistics.median(values) for key, values in figures.items()}
     for name in works:
-        rates = {side: round(medians[name, side]) for side in ("plain", "mirrored")}
-        share = round(medians[name, "mirrored"] / medians[name, "plain"], 2)
-        cpu_us = {role: round(medians[name, role]) for role in pids}
-        emit("mirror", name, **rates, share=share, cpu_us=cpu_us, load=round(os.getloadavg()[0], 1))
+        report(name, {key: statistics.median(x) for (of, key), x in figures.items() if of == name})
+
+
+def report(name: str, medians: dict[str, float]) -> None:
+    """Print the figures of one kind of work."""
+    rates = {
+        side: round(medians[side]) for side in ("plain", "mirrored", "qemu") if side in medians
+    }
+    emit(
+        "mirror",
+        name,
+        **rates,
+        share=round(medians["mirrored"] / medians["plain"], 2),
+        bytes=round(medians["mirrored bytes"] / 2 / medians["plain bytes"], 1),
+        cpu_us={role: round(medians[role]) for role in ("primary", "standby")},
+        load=round(os.getloadavg()[0], 1),
+    )
 
 
 def main() -> None:
@@ -129,9 +244,12 @@ def main() -> None:
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=3, help="The time of each turn.")
-    kinds = ("pgbench-1", "pgbench-4", "random", "commits", "bulk")
-    parser.add_argument("--only", nargs="+", choices=kinds)
+    parser.add_argument("--only", nargs="+", choices=works_of(Path(), Path()))
+    parser.add_argument("--peer", action="store_true", help="Also measure QEMU's mirror.")
     options = parser.parse_args()
+    if options.peer and not all(map(shutil.which, PROGRAMS)):
+        raise SystemExit("error: the peer needs the packages qemu-system-common and libnbd-bin")
+    maria = packages.from_debian("mariadb", MARIADB_PACKAGES)
     if obstacle := postgres.install():
         raise SystemExit(f"error: {obstacle}")
     debian.own_mounts()
@@ -141,7 +259,7 @@ def main() -> None:
         home.mkdir()
         debian.call("mount", "--bind", postgres.HOME, home)  # where the database's user may enter
         try:
-            asyncio.run(measure(top, home / "bin", options))
+            asyncio.run(measure(top, home / "bin", maria, options))
         finally:
             debian.call("umount", "--lazy", home)
 

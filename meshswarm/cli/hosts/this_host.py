@@ -40,7 +40,7 @@ from meshswarm.errors import Denied, Unavailable
 from meshswarm.node.start import RosterFile
 from meshswarm.settings import AgentSection, Settings, load_settings
 from meshswarm.store.view import Table, View
-lazy from meshswarm.features.standby.agent.mirrored.leftovers import other_users
+lazy from meshswarm.node.mirror_leftovers import other_users
 
 
 def install(
