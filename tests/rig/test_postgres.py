@@ -181,7 +181,7 @@ def test_what_cannot_be_safe_is_refused_before_anything_stops(db):
 
 def test_an_existing_database_changes_between_the_kinds_of_standby(db):
     db.note("plain")
-    assert "with `standby: postgres`, it loses no commit" in db.up(standby="true")
+    assert "no synced write is lost" in " ".join(db.up(standby="true").split())
     with db.writer(*NAMES).writing() as writer:
         more_writes(writer)
         db.up(standby="postgres")

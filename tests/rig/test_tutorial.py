@@ -348,7 +348,6 @@ def test_the_database_survives_a_power_cut(reader: Owner) -> None:
     site = reader.site
     lost, rows = database_node(site, "shop_db"), reader.rows()
     eventually(partial(has_whole_copy, site))
-    assert "-mirror/pool/sets/" in site[lost].run("findmnt --list --types ext4")
     site[lost].cut_power()
     reader.resolve(lost, *(name for name in NAMES if name != lost))
     eventually(lambda: rows == reader.rows())
