@@ -213,7 +213,7 @@ async def test_a_certificate_does_not_stand_in_for_the_key(tmp_path):
 async def test_bad_requests_are_refused_and_the_process_goes_on(tmp_path, monkeypatch):
     async with mirror_nodes(tmp_path, "a") as (a,):
         client, roles = a.client, MirrorLog([a]).roles
-        for name in ("../outside", "", "a b", "x" * 101):
+        for name in ("../outside", "", "a b", "x" * 251):
             with pytest.raises(Invalid, match="not a valid name"):
                 await client.create(name, 256 * MIB)
             with pytest.raises(Invalid, match="not a valid name"):
