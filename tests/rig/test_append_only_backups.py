@@ -20,7 +20,20 @@ from tests.support.restic_keys import clean_up_recipes
 from tools.rig.fleet import CLIENTS, fleet
 from tools.rig.packages import from_conda
 
-pytestmark = pytest.mark.engines
+pytestmark = [
+    pytest.mark.engines,
+    pytest.mark.covered_by(
+        "tests/features/backup/test_aging.py::"
+        "test_with_keep_all_each_backup_stays_and_the_newest_are_listed",
+        "tests/features/backup/test_decisions.py::"
+        "test_only_own_snapshots_of_known_backups_are_removed_and_lost_ones_are_noted",
+        "tests/features/backup/test_restic.py::"
+        "test_a_backup_that_the_storage_keeps_stays_listed_and_is_named",
+        "tests/features/backup/test_listings.py::"
+        "test_the_recipes_of_the_manual_delete_old_and_superseded_wal",
+        "tests/rig/test_backups.py::test_a_restore_in_place_asks_first_and_retains_the_old_data",
+    ),
+]
 
 PORT = 8000
 

@@ -159,6 +159,11 @@ def test_a_drill_starts_the_services_apart_and_leaves_nothing(site):
     assert state() == before
 
 
+@pytest.mark.covered_by(
+    "tests/features/backup/test_decisions.py::test_bad_backups_push_no_good_one_out",
+    "tests/features/backup/test_decisions.py::test_an_accepted_size_ends_the_protection",
+    "tests/rig/test_backups.py::test_a_restore_in_place_asks_first_and_retains_the_old_data",
+)
 def test_an_emptied_volume_pushes_no_good_backup_out(site):
     saved, (good,) = site.inside("files", LOOK), site.backups()
     site.inside("files", "rm /data/big")

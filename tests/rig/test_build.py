@@ -82,7 +82,10 @@ def words(hosts: Fleet, service: str) -> list[str]:
     return [hosts.engines[task.host].docker("exec", task.id, "cat", "/word") for task in running]
 
 
-@pytest.mark.parametrize(("stack", "option"), [("here", "--build"), ("there", "--build-on=b")])
+@pytest.mark.parametrize(
+    ("stack", "option"),
+    [("here", "--build"), pytest.param("there", "--build-on=b", marks=pytest.mark.long)],
+)
 def test_only_a_changed_and_successful_build_replaces_tasks(
     hosts, tmp_path, monkeypatch, stack, option
 ):
@@ -105,6 +108,10 @@ def test_only_a_changed_and_successful_build_replaces_tasks(
     assert hosts.running(f"{stack}_base") == base
 
 
+@pytest.mark.covered_by(
+    "tests/actions/test_native_builds.py::test_a_node_builds_and_the_deploy_says_why",
+    "tests/rig/test_build.py::test_prune_empties_the_build_cache_that_a_limit_would_reduce",
+)
 def test_a_client_with_another_processor_gets_its_image_from_a_node(hosts, tmp_path, monkeypatch):
     foreign = SimpleNamespace(platform="linux/riscv64", close=lambda: None)
     monkeypatch.setattr("meshswarm.actions.builds.deploying.ClientEngine", lambda: foreign)
@@ -144,6 +151,15 @@ secrets: {pw: {file: pw}}""",
     assert "from glibc 2.36 to glibc 2.41" in deploy(hosts, folder, "--build", code=6)
 
 
+@pytest.mark.covered_by(
+    "tests/actions/test_own_builds.py::test_a_build_for_staging_does_not_reach_production",
+    "tests/actions/test_own_builds.py::test_another_stacks_build_in_a_nodes_engine_is_refused",
+    "tests/actions/test_own_builds.py::"
+    "test_changed_sources_are_announced_and_built_only_on_request",
+    "tests/actions/test_own_builds.py::test_a_pushed_image_that_was_built_again_is_announced",
+    "tests/actions/test_own_builds.py::"
+    "test_an_image_that_was_built_again_on_a_tasks_node_is_announced",
+)
 def test_a_build_for_staging_does_not_reach_production(hosts, tmp_path, monkeypatch):
     engine = hosts.engines["a"]
     monkeypatch.setenv("DOCKER_HOST", engine.url)
@@ -238,6 +254,13 @@ def test_prune_empties_the_build_cache_that_a_limit_would_reduce(hosts, tmp_path
     assert 0 == cached()
 
 
+@pytest.mark.covered_by(
+    "tests/actions/git/test_builds.py::test_only_changed_images_are_built_and_all_are_pinned",
+    "tests/actions/git/test_builds.py::test_a_reverted_commit_gets_its_earlier_image_back",
+    "tests/actions/git/test_builds.py::test_only_a_lost_engine_is_a_reason_to_try_again",
+    "tests/features/builds/test_server.py::test_only_clients_that_may_deploy_the_stack_build",
+    "tests/rig/test_build.py::test_prune_empties_the_build_cache_that_a_limit_would_reduce",
+)
 def test_commits_are_built_with_a_limited_key_until_the_node_dies(hosts, tmp_path, monkeypatch):
     line = Dev(hosts.folder).run("client", "add", "commits", "--role=deploy", "--stack=app")
     (context := tmp_path / "key").write_text(line)

@@ -207,6 +207,11 @@ def test_one_replica_loses_no_request_in_good_and_bad_releases(hosts: Fleet, dev
     assert is_settled(hosts, dev, 3)
 
 
+@pytest.mark.covered_by(
+    "tests/control/rollouts/test_handover.py::"
+    "test_without_a_health_check_the_only_old_task_has_the_traffic_during_monitor",
+    "tests/rig/test_hosts.py::test_one_replica_loses_no_request_in_good_and_bad_releases",
+)
 def test_one_replica_without_a_health_check_has_time_to_listen(hosts: Fleet, dev: Dev) -> None:
     published = f'    ports: ["{PORT}:80"]'
     addresses = [hosts.rig.address(name) for name in NAMES]

@@ -13,7 +13,19 @@ from tests.support.images import put
 from tests.support.shop_hosts import PATIENT, Shop, view
 from tools.rig.fleet import fleet
 
-pytestmark = pytest.mark.engines
+pytestmark = [
+    pytest.mark.engines,
+    pytest.mark.covered_by(
+        "tests/features/images/test_directory.py::"
+        "test_every_manager_keeps_a_needed_image_although_it_missed_the_push",
+        "tests/features/images/test_holders.py::test_a_keeper_is_reminded_until_it_has_answered",
+        "tests/features/images/test_holders.py::"
+        "test_tasks_that_lacked_an_image_are_retried_once_when_it_is_back",
+        "tests/integration/test_lost_hosts.py::"
+        "test_a_survivor_goes_on_and_the_old_majority_gives_way",
+        "tests/rig/test_images.py::test_tasks_run_their_digest_wherever_the_name_goes",
+    ),
+]
 
 WEB = {
     "image": "app:1",

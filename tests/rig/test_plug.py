@@ -135,6 +135,11 @@ def test_the_standby_takes_over_after_a_power_cut(db: Database, turns: int) -> N
     assert said in db.cli.run("events", "--since", "10m")
 
 
+@pytest.mark.covered_by(
+    "tests/features/standby/test_mirror_process.py::"
+    "test_a_silent_standby_stalls_only_its_group_until_the_log_withdraws_it",
+    "tests/rig/test_plug.py::test_commits_go_on_while_the_link_to_the_standby_is_cut",
+)
 def test_a_power_cut_of_the_standby_does_not_disturb_the_primary(db: Database) -> None:
     primary, standby, _ = db.protected()
     db.elect(standby)
@@ -149,6 +154,17 @@ def test_a_power_cut_of_the_standby_does_not_disturb_the_primary(db: Database) -
 
 
 @pytest.mark.parametrize("dark_s", sampled([SHORT_LEASE_S - 2, 0]))
+@pytest.mark.covered_by(
+    "tests/control/standby/test_takeovers.py::"
+    "test_a_primary_that_returns_in_time_keeps_its_volume_group_and_its_task",
+    "tests/control/standby/test_takeovers.py::"
+    "test_a_primary_that_returns_too_late_retains_its_data",
+    "tests/features/standby/test_promises.py::"
+    "test_a_promise_binds_for_longer_than_the_lease_and_so_does_a_restart",
+    "tests/features/standby/test_mirror_process.py::"
+    "test_the_standby_has_every_commit_of_a_killed_primary_which_then_catches_up",
+    "tests/rig/test_plug.py::test_the_standby_takes_over_after_a_power_cut",
+)
 def test_a_host_that_boots_again_at_once_races_its_standby(db: Database, dark_s: float) -> None:
     primary, _, third = db.protected()
     with db.writer(third).writing() as writer:
@@ -191,7 +207,7 @@ def test_a_copy_that_is_not_synchronous_waits_for_a_person_who_can_undo_that(
 # --- a primary that lives on ----------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("cut", ["all", "inbound", "tcp"])
+@pytest.mark.parametrize("cut", sampled(["all", "inbound", "tcp"]))
 def test_two_sides_of_a_partition_never_confirm_at_once(db: Database, cut: str) -> None:
     def filter_links(verb: str) -> None:
         """Unlike `Rig.drop`, this comes before the rule with which a node admits the overlay."""
@@ -291,7 +307,7 @@ def test_the_last_node_says_what_it_has_stopped_without_a_majority(db: Database)
 # --- planned moves, and the way back --------------------------------------------------------------
 
 
-@pytest.mark.parametrize("way", ["shutdown", "drain", "move"])
+@pytest.mark.parametrize("way", sampled(["shutdown", "drain", "move"]))
 def test_a_planned_move_loses_nothing(db: Database, faults: Path, way: str) -> None:
     primary, standby, third = db.protected()
     with db.writer(third).writing() as writer:
@@ -313,6 +329,12 @@ def test_a_planned_move_loses_nothing(db: Database, faults: Path, way: str) -> N
     assert TakeoverKind.PLANNED is db.row().last_switch.kind
 
 
+@pytest.mark.covered_by(
+    "tests/features/standby/test_mirror_process.py::"
+    "test_snapshots_are_on_both_nodes_and_a_clean_stop_loses_no_file",
+    "tests/rig/test_standby.py::"
+    "test_a_release_is_rolled_back_with_its_data_and_the_later_writes_are_retained",
+)
 def test_a_snapshot_is_a_way_back_also_after_a_takeover(db: Database, tmp_path: Path) -> None:
     primary, standby, third = db.protected()
     with db.writer(third).writing() as writer:

@@ -254,7 +254,13 @@ def test_a_power_cut_of_the_primary_loses_nothing(db):
     assert 0 == db.row().last_switch.lost_ms
 
 
+@pytest.mark.covered_by(
+    "tests/control/standby/test_streams.py::test_another_copy_is_an_alert_and_waits_for_a_person",
+    "tests/rig/test_postgres.py::test_a_power_cut_of_the_primary_loses_nothing",
+)
 def test_a_copy_that_is_not_synchronous_waits_for_a_person(db):
+    if db.values["standby"] != "postgres":  # the release gate runs this test without the others
+        db.up(standby="postgres")
     primary, standby, third = db.protected()
     db.must("node", "pause", third)
     with db.writer(primary).writing() as writer:

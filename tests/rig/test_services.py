@@ -22,6 +22,7 @@ from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.live_files import contents_of, files_with
 from tests.support.patience import PATIENCE_S
+from tests.support.seeds import sampled
 from tests.support.shop_hosts import view
 from tools.rig.fleet import Fleet, fleet
 
@@ -147,6 +148,13 @@ def test_a_container_has_time_to_start_and_is_restarted_if_its_liveness_fails_th
 # --- fencing --------------------------------------------------------------------------------------
 
 
+@pytest.mark.covered_by(
+    "tests/agent/test_lease.py::"
+    "test_a_process_is_ended_when_no_manager_has_known_of_its_node_for_long",
+    "tests/rig/test_services.py::"
+    "test_a_task_is_cut_off_and_ended_although_its_agent_is_frozen_or_dead",
+    "tests/rig/test_plug.py::test_two_sides_of_a_partition_never_confirm_at_once",
+)
 def test_a_host_that_is_cut_off_stops_what_may_run_only_once_before_it_runs_elsewhere(
     hosts: Fleet, dev: Dev
 ) -> None:
@@ -191,7 +199,7 @@ def answers(hosts: Fleet) -> bool:
     return False
 
 
-@pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGKILL])
+@pytest.mark.parametrize("number", sampled([signal.SIGSTOP, signal.SIGKILL]))
 def test_a_task_is_cut_off_and_ended_although_its_agent_is_frozen_or_dead(
     hosts: Fleet, dev: Dev, number: int
 ) -> None:

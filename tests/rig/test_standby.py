@@ -144,6 +144,13 @@ def test_data_follows_its_service_from_a_plain_volume_and_back(scene: Scene) -> 
     assert "/pool/" not in hosts.engines[third].docker("volume", "inspect", "t_old", "t_new")
 
 
+@pytest.mark.covered_by(
+    "tests/actions/standby/test_unnamed.py::test_the_volume_of_an_image_takes_over",
+    "tests/agent/test_plan.py::test_unnamed_data_is_copied_only_after_its_writer_has_stopped",
+    "tests/rig/test_walk.py::"
+    "test_a_project_moves_in_again_after_down_and_its_second_start_is_reported",
+    "tests/rig/test_standby.py::test_data_follows_its_service_from_a_plain_volume_and_back",
+)
 def test_the_volume_of_an_image_is_carried_over_and_survives_a_power_cut(scene: Scene) -> None:
     hosts, cli = scene.hosts, scene.cli
     cli.try_("stack", "rm", "t")
@@ -179,6 +186,7 @@ def test_a_new_volume_is_measured_restored_and_removed_like_a_plain_one(scene: S
     scene.cli.try_("stack", "rm", "t")  # the first test leaves these behind
     eventually(lambda: not scene.hosts.running("t_db"))
     scene.cli.try_("volume", "rm", "t_old", "t_new")
+    scene.cli.run("node", "activate", *scene.hosts.names)
     scene.deploy("new", standby=True)
     scene.shell("echo first > /new/file")
     primary, _ = scene.protected()

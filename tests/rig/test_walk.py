@@ -50,15 +50,14 @@ def life(hosts):
     made.end()
 
 
-@pytest.mark.parametrize("seed", sampled(list(STEPS_BY_SEED)))
-def test_a_random_life_has_no_fault(hosts, seed):
-    assert [] == list(map(str, live(hosts, *drawn(seed, STEPS_BY_SEED[seed]), Tally())))
-
-
-@pytest.mark.parametrize("name", sampled(sorted(FOUND)))
-def test_a_life_that_once_failed_has_no_fault(hosts, name):
-    steps = list(map(Step, FOUND[name].split("; ")))
-    assert [] == list(map(str, live(hosts, PLAIN, steps, Tally())))
+@pytest.mark.parametrize("case", sampled([*sorted(FOUND), *STEPS_BY_SEED]))
+def test_a_life_has_no_fault(hosts, case):
+    """The case is the name of a life that once failed, or the seed of a random life."""
+    if case in FOUND:
+        project, steps = PLAIN, list(map(Step, FOUND[case].split("; ")))
+    else:
+        project, steps = drawn(case, STEPS_BY_SEED[case])
+    assert [] == list(map(str, live(hosts, project, steps, Tally())))
 
 
 def begun(life, *words):

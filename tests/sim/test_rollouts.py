@@ -144,8 +144,8 @@ class Rolling:
     ("order", "action", "bad"),  # the action matters only if the new version is bad
     [
         (UpdateOrder.START_FIRST, FailureAction.ROLLBACK, True),
-        (UpdateOrder.STOP_FIRST, FailureAction.ROLLBACK, False),
         (UpdateOrder.STOP_FIRST, FailureAction.PAUSE, True),
+        pytest.param(UpdateOrder.STOP_FIRST, FailureAction.ROLLBACK, False, marks=pytest.mark.long),
         pytest.param(UpdateOrder.STOP_FIRST, FailureAction.ROLLBACK, True, marks=pytest.mark.long),
         pytest.param(
             UpdateOrder.START_FIRST, FailureAction.ROLLBACK, False, marks=pytest.mark.long

@@ -26,6 +26,7 @@ from meshswarm.model.backup_messages import Repository
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.volume_transfer import staged_name
 from tests.support.released_data import PASSPHRASE, facts, last_state, owner_of, unpack_volumes
+from tests.support.seeds import sampled
 from tools.rig import postgres
 from tools.rig.engine import Engine
 from tools.rig.rig import raised
@@ -35,7 +36,7 @@ pytestmark = pytest.mark.engines
 VOLUME, LAST_ROW = "shop_rows", 700
 
 
-@pytest.fixture(scope="module", params=["0.5", "0.6"])
+@pytest.fixture(scope="module", params=sampled(["0.6", "0.5"]))
 def release(request):
     return request.param
 
