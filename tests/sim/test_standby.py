@@ -22,7 +22,7 @@ TWO = "two copies of .* can answer"
 Mistake = Callable[[pytest.MonkeyPatch], None]
 
 BITES: dict[Mistake, tuple[int, str]] = {
-    standbys.switches_without_waiting: (90, TWO),
+    standbys.switches_without_waiting: (71, TWO),
     standbys.offers_while_bound: (35, TWO),
     standbys.goes_on_promising: (35, TWO),
     standbys.has_no_fence: (12, TWO),
