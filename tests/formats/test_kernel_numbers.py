@@ -18,6 +18,7 @@ from meshswarm.agent.runtimes.process import output
 from meshswarm.agent.volumes import folders
 from meshswarm.features.standby.agent import deputy
 from meshswarm.features.standby.agent.btrfs import system
+from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.formats import linux_calls
 from meshswarm.mesh import connections
 from meshswarm.node import process_files
@@ -25,7 +26,7 @@ from meshswarm.pacing import wall_clock
 
 HEADERS = """stddef.h sys/socket.h asm/unistd.h linux/btrfs.h linux/btrfs_tree.h linux/falloc.h
 linux/fcntl.h linux/fs.h linux/in.h linux/memfd.h linux/netlink.h linux/prctl.h linux/sched.h
-linux/tcp.h sys/timex.h linux/bpf.h"""
+linux/tcp.h linux/loop.h linux/fiemap.h sys/timex.h linux/bpf.h"""
 
 NUMBERS = {
     "__NR_pidfd_open": linux_calls._PIDFD_OPEN,
@@ -43,6 +44,11 @@ NUMBERS = {
     "BPF_TCP_ESTABLISHED": connections._ESTABLISHED,
     "BPF_TCP_CLOSE_WAIT": connections._CLOSE_WAIT,
     "offsetof(struct tcp_info, tcpi_bytes_received) + 8": connections._INFO_BYTES,
+    "FS_IOC_SETFSLABEL": kernel._FS_IOC_SETFSLABEL,
+    "FS_IOC_FIEMAP": kernel._FIEMAP,
+    "LOOP_CONFIGURE": kernel._LOOP_CONFIGURE,
+    "LOOP_CTL_GET_FREE": kernel._LOOP_CTL_GET_FREE,
+    "LOOP_GET_STATUS64": kernel._LOOP_GET_STATUS64,
     "BTRFS_FIRST_FREE_OBJECTID": system._FIRST_INODE,
     "BTRFS_IOC_GET_SUBVOL_INFO": system._GET_SUBVOL_INFO,
     "BTRFS_IOC_GET_SUBVOL_ROOTREF": system._GET_SUBVOL_ROOTREF,

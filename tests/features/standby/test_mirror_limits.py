@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import fcntl
 import os
 import queue
 import random
@@ -13,12 +14,14 @@ import ssl
 from contextlib import closing
 from hashlib import sha256
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
 from meshswarm.features.standby.agent.mirror import links, messages
 from meshswarm.features.standby.agent.mirror.client import MirrorClient
+from meshswarm.features.standby.agent.mirror.images import ImageFiles
 from meshswarm.features.standby.agent.mirror.messages import MirrorPeer, PoolLimits, VolumeState
 from meshswarm.features.standby.mirror.interface import MIB
 from tests.support.mirrors import GROUP, LOOPBACK, MirrorLog, lack, mirror_nodes, sh, until
@@ -116,6 +119,54 @@ async def test_a_pool_in_a_file_grows_beyond_its_first_size(tmp_path):
         # All that XFS may write to is allocated.
         file = (a.disk / "pool/images.xfs").stat()
         assert 512 * file.st_blocks >= shutil.disk_usage(pool).total
+        # After a power cut, older kernels cannot learn a new size from the log.
+        with (a.disk / "pool/images.xfs").open("rb") as device:
+            superblock_bytes = 4096 * int.from_bytes(device.read(16)[8:])
+        assert superblock_bytes > 480 * MIB
+
+
+async def test_scattered_writes_after_a_snapshot_do_not_keep_the_space_around_them(tmp_path):
+    async with mirror_nodes(tmp_path, "a", DISK_BYTES) as (a,):
+        folder = await MirrorLog([a]).begin()
+        await sh("dd", "if=/dev/zero", f"of={folder}/table", "bs=1M", "count=64", "conv=fsync")
+        await a.client.snapshot(GROUP)
+        before = (await a.client.report()).free_bytes
+        with (folder / "table").open("r+b") as table:
+            for offset in range(0, 64 * MIB, 128 << 10):
+                os.pwrite(table.fileno(), b"x" * 4096, offset)
+        await a.client.sync(GROUP)
+
+        async def is_given_back():
+            return (await a.client.report()).free_bytes > before - 16 * MIB
+
+        await until(is_given_back)
+
+
+async def test_a_volume_fails_once_ext4_takes_no_more_writes_and_can_be_mounted_again(tmp_path):
+    async with mirror_nodes(tmp_path, "a") as (a,):
+        folder = await MirrorLog([a]).begin()
+        device = Path(await sh("findmnt", "-no", "SOURCE", folder)).name
+        await sh("sh", "-c", f"echo a test > /sys/fs/ext4/{device}/trigger_fs_error")
+
+        async def has_failed():
+            return (await a.group()).volume is VolumeState.FAILED
+
+        await until(has_failed)
+        ((await a.client.mount(GROUP)).folder / "later").write_text("kept")
+        await a.client.sync(GROUP)
+        assert VolumeState.MOUNTED is (await a.group()).volume
+
+
+def test_a_failed_read_counts_against_the_disk_and_a_long_clone_does_not(tmp_path, monkeypatch):
+    pool, seen = Mock(groups=tmp_path, insist=lambda change: change()), []
+    with closing(ImageFiles(pool, GROUP)) as images:
+        images.create("image")
+        monkeypatch.setattr(fcntl, "ioctl", lambda *_: seen.append(images.is_cloning))
+        images.clone("image", "other")
+        monkeypatch.setattr(os, "preadv", Mock(side_effect=OSError(errno.EIO, "bad sector")))
+        with pytest.raises(OSError, match="bad sector"):
+            images.read("image", 0, 4096)
+    assert ([True], False, 1) == (seen, images.is_cloning, pool.note_failed_read.call_count)
 
 
 async def test_a_host_without_space_for_a_pool_says_so(tmp_path):

@@ -9,8 +9,11 @@ from meshswarm.features.standby.agent.btrfs.system import (
     FULL,
     HANGING,
     LOSING,
+    UNREADABLE,
     PoolHealth,
 )
+from meshswarm.features.standby.agent.mirror.messages import MirrorReport
+from meshswarm.features.standby.agent.mirrored.mirror_pool import condition_in
 
 GIB = 1 << 30
 
@@ -35,4 +38,20 @@ def test_one_failed_write_is_a_lasting_condition(code, expected):
     with pytest.raises(OSError, match="sync"), health.syncing():
         raise OSError(code, "sync")
     health.note(GIB, GIB, is_read_only=False)
+    assert expected == health.condition()
+
+
+@pytest.mark.parametrize(
+    ("stalled_s", "is_unreadable", "expected"),
+    [
+        ({}, False, None),
+        ({"a": 19}, False, None),
+        ({"a": 0, "b": 20}, False, HANGING),
+        ({}, True, UNREADABLE),
+    ],
+)
+def test_a_mirror_that_hangs_or_cannot_read_is_a_condition(stalled_s, is_unreadable, expected):
+    report = MirrorReport(1, {}, stalled_s, "", GIB, False, False, is_unreadable, "", ())
+    health = PoolHealth()
+    health.reported = condition_in(report)
     assert expected == health.condition()

@@ -235,6 +235,8 @@ class PoolHealth:
         self._full_since_s: float | None = None
         self._calls: list[float] = []
         self._failed_reads = Counter[str]()
+        self.reported: NodeCondition | None = None
+        """The condition that the mirror process's last report shows."""
 
     def note(self, free_bytes: int, low_bytes: int, *, is_read_only: bool) -> None:
         """Note a measurement. After a failed write of its metadata, btrfs turns read-only."""
@@ -290,5 +292,7 @@ class PoolHealth:
             return UNREADABLE
         if self._calls and now_s - self._calls[0] >= HANGS_S:
             return HANGING
+        if self.reported:
+            return self.reported
         is_full = self._full_since_s is not None and now_s - self._full_since_s >= FULL_S
         return FULL if is_full else None

@@ -18,6 +18,7 @@ from pathlib import Path
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.features.standby.agent.mirror import links
 from meshswarm.features.standby.agent.mirror.guards import HELPERS, fulfil
+from meshswarm.features.standby.agent.mirror.images import ImageFiles
 from meshswarm.features.standby.agent.mirror.links import TlsLink
 from meshswarm.features.standby.agent.mirror.messages import (
     DEVICES,
@@ -26,7 +27,7 @@ from meshswarm.features.standby.agent.mirror.messages import (
     VolumeState,
     live_folder,
 )
-from meshswarm.features.standby.agent.mirror.pool import ImageFiles, ImagePool
+from meshswarm.features.standby.agent.mirror.pool import ImagePool
 from meshswarm.features.standby.agent.mirror.volume import RELEASE_S, FuseFile, MountedVolume
 from meshswarm.features.standby.mirror.core import Mirror
 from meshswarm.features.standby.mirror.interface import IMAGE, TICK_MS, MirrorRole, Roles
@@ -63,12 +64,18 @@ class GroupThread:
         self._posting, self._is_running = threading.Lock(), True
         self._poller, self._bell = select.poll(), os.eventfd(0)
         self._poller.register(self._bell, select.POLLIN)
-        self.awake_s = time.monotonic()
+        self._awake_s = time.monotonic()
         """When the thread last began to wait, which it does at least once for each tick."""
         self.report = self._describe()
         threading.Thread(target=self._run, name=name, daemon=True).start()
 
     # --- requests of the node, which block --------------------------------------------------------
+
+    def stalled_s(self) -> float:
+        """Return how long the thread has been busy with one step. A clone may take any time."""
+        if self.images.is_cloning:
+            self._awake_s = time.monotonic()
+        return max(0.0, time.monotonic() - self._awake_s)
 
     def call[T](self, work: Callable[[], T]) -> T:
         """Do work in the group's thread, and return its result or raise its error."""
@@ -262,7 +269,7 @@ class GroupThread:
     def _run(self) -> None:
         tick_s, ticks = 0.0, 0
         while self._is_running:
-            self.awake_s = now_s = time.monotonic()
+            self._awake_s = now_s = time.monotonic()
             self._step(max(0.0, tick_s - now_s))
             if now_s >= tick_s and self._is_running:
                 tick_s, ticks = time.monotonic() + TICK_MS / 1000, ticks + 1

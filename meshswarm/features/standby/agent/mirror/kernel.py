@@ -25,6 +25,8 @@ MS_NOSUID, MS_NODEV, MS_NOATIME = 2, 4, 1024
 _LOOP_CONFIGURE, _LOOP_CTL_GET_FREE, _LOOP_GET_STATUS64 = 0x4C0A, 0x4C82, 0x4C05
 _LOOP_CONFIG, _LOOP_INFO = struct.Struct("=II52xI240x"), struct.Struct("=QQ216x")
 _AUTOCLEAR_AND_DIRECT_IO = 4 | 16
+_XFS_IOC_FSGROWFSDATA, _XFS_IOC_FREE_EOFBLOCKS = 0x4010586E, 0x8080583A
+_FS_IOC_SETFSLABEL = 0x41009432
 _FIEMAP = 0xC020660B
 _FIEMAP_HEAD, _EXTENT = struct.Struct("=QQIII4x"), struct.Struct("=QQQ16xI12x")
 _FIEMAP_FLAG_SYNC = 1
@@ -123,6 +125,30 @@ def find_loop(file: Path) -> tuple[int, str] | None:
             if error.errno not in (errno.ENOENT, errno.ENXIO, errno.ENODEV):  # it has just ended
                 raise
     return None
+
+
+# --- XFS ------------------------------------------------------------------------------------------
+
+
+def grow_xfs(root: int, size: int) -> None:
+    """Extend the file system, and write its new size into the superblock on its device.
+
+    Before Linux 6.12, XFS cannot replay a log that has both a growth and work in the new space.
+    Setting the label is the one call that writes the superblock without freezing all writers.
+    """
+    blocks, inode_percent = size // BLOCK_BYTES, 25
+    fcntl.ioctl(root, _XFS_IOC_FSGROWFSDATA, struct.pack("QI4x", blocks, inode_percent))
+    fcntl.ioctl(root, _FS_IOC_SETFSLABEL, bytes(256))
+
+
+def trim_xfs(root: int) -> None:
+    """Free the blocks that XFS holds ready for later writes. Other file systems have none."""
+    version, waits_for_files = 1, 1
+    try:
+        fcntl.ioctl(root, _XFS_IOC_FREE_EOFBLOCKS, struct.pack("2I120x", version, waits_for_files))
+    except OSError as error:
+        if error.errno != errno.ENOTTY:
+            raise
 
 
 # --- files ----------------------------------------------------------------------------------------

@@ -84,6 +84,8 @@ class MirrorReport(NamedTuple):
     """Whether the pool has no image."""
     is_broken: bool
     """Whether the pool's folders cannot be read, as after XFS has shut down."""
+    is_unreadable: bool
+    """Whether the disk has lately failed to deliver a block of an image."""
     pool_fault: str
     refused_guards: tuple[str, ...]
     """The guards against a lack of memory and processor time that the host does not allow."""

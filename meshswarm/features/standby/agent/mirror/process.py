@@ -13,7 +13,6 @@ import signal
 import socket
 import sys
 import threading
-import time
 from concurrent import futures
 from contextlib import suppress
 from functools import partial
@@ -82,7 +81,7 @@ class MirrorProcess:
         with self._changing:
             self._changing.wait_for(lambda: self._change != after, min(wait_s, REQUEST_S))
             change = self._change
-        groups, now_s = self._groups.copy().items(), time.monotonic()
+        groups = self._groups.copy().items()
         try:
             free_bytes, is_empty, is_broken = self._pool.free_bytes(), self._pool.is_empty(), False
         except OSError:
@@ -90,11 +89,12 @@ class MirrorProcess:
         return MirrorReport(
             change=change,
             groups=frozendict({name: group.report for name, group in groups}),
-            stalled_s=frozendict({name: max(0.0, now_s - group.awake_s) for name, group in groups}),
+            stalled_s=frozendict({name: group.stalled_s() for name, group in groups}),
             images=str(self._pool.groups),
             free_bytes=free_bytes,
             is_empty=is_empty,
             is_broken=is_broken,
+            is_unreadable=self._pool.is_unreadable(),
             pool_fault=self._pool.fault,
             refused_guards=self._refused_guards,
         )

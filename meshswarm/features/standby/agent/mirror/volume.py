@@ -17,8 +17,8 @@ from pathlib import Path
 
 from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.mirror.guards import APART, aligned
+from meshswarm.features.standby.agent.mirror.images import ImageFiles
 from meshswarm.features.standby.agent.mirror.kernel import BLOCK_BYTES, opened
-from meshswarm.features.standby.agent.mirror.pool import ImageFiles
 from meshswarm.features.standby.mirror.core import Mirror
 from meshswarm.features.standby.mirror.interface import IMAGE, MIB, NotPrimary
 from meshswarm.formats.linux_calls import syncfs
@@ -117,7 +117,7 @@ class FuseFile:
             elif code not in _UNANSWERED:
                 self._describe(code, request)
         except NotPrimary, OSError, ValueError:
-            # A block that cannot be read harms only its file.
+            # If ext4 cannot do without a block, it notes an error, and the next sync fails.
             self.is_waiting, self.has_failed = False, self.has_failed or code != _READ
             self._refuse(request, errno.EIO)
 
@@ -209,6 +209,7 @@ class MountedVolume:
         finally:
             os.close(loop)
         self.loop, self._settings = device, Path("/sys/fs/ext4", Path(device).name)
+        self._old_errors = self._errors()
         try:
             kernel.size_queue(device, is_short=True)
         except OSError as error:
@@ -240,7 +241,14 @@ class MountedVolume:
             if os.fstat(folder).st_dev != self._device:
                 raise OSError(errno.ENODEV, f"{self._folder} is no longer mounted")
             syncfs(folder)
+            if self._errors() > self._old_errors or os.statvfs(folder).f_flag & os.ST_RDONLY:
+                raise OSError(errno.EROFS, "ext4 has met an error, and takes no more writes")
             self._limit(folder)
+
+    def _errors(self) -> int:
+        """Return how many errors ext4 has met in this image; 0 where the host does not show it."""
+        counter = self._settings / "errors_count"
+        return int(counter.read_text()) if counter.exists() else 0
 
     def _keep_synced(self) -> None:
         closes = select.poll()

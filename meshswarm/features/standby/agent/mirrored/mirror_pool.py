@@ -22,7 +22,7 @@ from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.standby.agent.btrfs.btrfs_pool import LOW_S
 from meshswarm.features.standby.agent.btrfs.live_volumes import LIVE_FOLDERS, Require
 from meshswarm.features.standby.agent.btrfs.retained import LABEL_FILE, id_of_snapshot, retained_of
-from meshswarm.features.standby.agent.btrfs.system import PoolHealth
+from meshswarm.features.standby.agent.btrfs.system import HANGING, HANGS_S, UNREADABLE, PoolHealth
 from meshswarm.features.standby.agent.group_volumes import GroupVolumes
 from meshswarm.features.standby.agent.mirror.client import MirrorClient
 from meshswarm.features.standby.agent.mirror.messages import (
@@ -44,6 +44,7 @@ from meshswarm.ids import node_id_of
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.model.disk_use import LIVE_DATA, OLD_DATA, SNAPSHOTS
 from meshswarm.model.network import STANDBY_PORT
+from meshswarm.model.node_condition import NodeCondition
 from meshswarm.model.standby import KeptSnapshot, PoolFacts
 from meshswarm.model.standby_messages import RetainedData
 from meshswarm.store.assignments import GroupAssignment
@@ -57,6 +58,13 @@ UNMOUNT_S = 4.0
 """How long a clean unmount may wait for a standby or a container."""
 
 _NOTHING = GroupReport(MirrorStatus(MirrorRole.NONE, 0, 0, 0), VolumeState.UNMOUNTED)
+
+
+def condition_in(report: MirrorReport) -> NodeCondition | None:
+    """Return the condition of a pool whose disk fails to read, or does not answer."""
+    if report.is_unreadable:
+        return UNREADABLE
+    return HANGING if max(report.stalled_s.values(), default=0) >= HANGS_S else None
 
 
 class MirrorPool(GroupVolumes):
@@ -134,6 +142,7 @@ class MirrorPool(GroupVolumes):
         has_failed |= report is not None and report.is_broken
         free_bytes = report.free_bytes if report else self._low_bytes
         self.health.note(free_bytes, self._low_bytes, is_read_only=has_failed)
+        self.health.reported = condition_in(report) if report else None
         if free_bytes < self._low_bytes:
             self._low_until_s = time.monotonic() + LOW_S
         is_low = report is not None and time.monotonic() < self._low_until_s
