@@ -20,7 +20,8 @@ async def _running(*command: str | Path) -> AsyncIterator[None]:
     try:
         yield
     finally:
-        process.kill()
+        if process.returncode is None:  # nbdfuse ends with its mount
+            process.kill()
         await process.wait()
 
 
