@@ -18,7 +18,7 @@ from meshswarm.agent.runtimes.process import output
 from meshswarm.agent.volumes import folders
 from meshswarm.features.standby.agent import deputy
 from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.mirror import kernel
+from meshswarm.features.standby.agent.mirror import batch, kernel
 from meshswarm.formats import linux_calls
 from meshswarm.mesh import connections
 from meshswarm.node import process_files
@@ -26,7 +26,7 @@ from meshswarm.pacing import wall_clock
 
 HEADERS = """stddef.h sys/socket.h asm/unistd.h linux/btrfs.h linux/btrfs_tree.h linux/falloc.h
 linux/fcntl.h linux/fs.h linux/in.h linux/memfd.h linux/netlink.h linux/prctl.h linux/sched.h
-linux/tcp.h linux/loop.h linux/fiemap.h sys/timex.h linux/bpf.h"""
+linux/tcp.h linux/loop.h linux/fiemap.h linux/aio_abi.h sys/timex.h linux/bpf.h"""
 
 NUMBERS = {
     "__NR_pidfd_open": linux_calls._PIDFD_OPEN,
@@ -44,6 +44,12 @@ NUMBERS = {
     "BPF_TCP_ESTABLISHED": connections._ESTABLISHED,
     "BPF_TCP_CLOSE_WAIT": connections._CLOSE_WAIT,
     "offsetof(struct tcp_info, tcpi_bytes_received) + 8": connections._INFO_BYTES,
+    "__NR_io_setup": batch._IO_SETUP,
+    "__NR_io_destroy": batch._IO_DESTROY,
+    "__NR_io_submit": batch._IO_SUBMIT,
+    "__NR_io_getevents": batch._IO_GETEVENTS,
+    "IOCB_CMD_PWRITE": batch._PWRITE,
+    "FIEMAP_EXTENT_SHARED": kernel._SHARED,
     "FS_IOC_SETFSLABEL": kernel._FS_IOC_SETFSLABEL,
     "FS_IOC_FIEMAP": kernel._FIEMAP,
     "LOOP_CONFIGURE": kernel._LOOP_CONFIGURE,
@@ -64,6 +70,8 @@ LAYOUTS = {
     "btrfs_ioctl_get_subvol_rootref_args": (system._ROOTREFS, "num_items"),
     "btrfs_ioctl_fs_info_args": (system._FILE_SYSTEM_INFO, "fsid"),
     "btrfs_ioctl_dev_info_args": (system._DEVICE_INFO, "devid bytes_used total_bytes"),
+    "iocb": (batch._REQUEST, "aio_data aio_lio_opcode aio_fildes aio_buf aio_nbytes aio_offset"),
+    "io_event": (batch._EVENT, "data res"),
     "ucred": (connection._CREDENTIALS, "pid uid gid"),
     "linger": (struct.Struct("ii"), "l_onoff l_linger"),
 }

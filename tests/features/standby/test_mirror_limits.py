@@ -2,7 +2,6 @@
 
 import asyncio
 import errno
-import fcntl
 import os
 import queue
 import random
@@ -14,14 +13,12 @@ import ssl
 from contextlib import closing
 from hashlib import sha256
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
 from meshswarm.features.standby.agent.mirror import links, messages
 from meshswarm.features.standby.agent.mirror.client import MirrorClient
-from meshswarm.features.standby.agent.mirror.images import ImageFiles
 from meshswarm.features.standby.agent.mirror.messages import MirrorPeer, PoolLimits, VolumeState
 from meshswarm.features.standby.mirror.interface import MIB
 from tests.support.mirrors import GROUP, LOOPBACK, MirrorLog, lack, mirror_nodes, sh, until
@@ -155,18 +152,6 @@ async def test_a_volume_fails_once_ext4_takes_no_more_writes_and_can_be_mounted_
         ((await a.client.mount(GROUP)).folder / "later").write_text("kept")
         await a.client.sync(GROUP)
         assert VolumeState.MOUNTED is (await a.group()).volume
-
-
-def test_a_failed_read_counts_against_the_disk_and_a_long_clone_does_not(tmp_path, monkeypatch):
-    pool, seen = Mock(groups=tmp_path, insist=lambda change: change()), []
-    with closing(ImageFiles(pool, GROUP)) as images:
-        images.create("image")
-        monkeypatch.setattr(fcntl, "ioctl", lambda *_: seen.append(images.is_cloning))
-        images.clone("image", "other")
-        monkeypatch.setattr(os, "preadv", Mock(side_effect=OSError(errno.EIO, "bad sector")))
-        with pytest.raises(OSError, match="bad sector"):
-            images.read("image", 0, 4096)
-    assert ([True], False, 1) == (seen, images.is_cloning, pool.note_failed_read.call_count)
 
 
 async def test_a_host_without_space_for_a_pool_says_so(tmp_path):

@@ -11,7 +11,7 @@ from pathlib import Path
 from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.mirror.kernel import opened
 from meshswarm.features.standby.agent.mirror.pool import ImagePool
-from meshswarm.features.standby.agent.mirror.volume import EXT4_OPTIONS, remove_mount
+from meshswarm.features.standby.agent.mirror.volume import mount_ext4, remove_mount
 from meshswarm.formats.durable_file import sync_folder
 
 _DRAFT = ".new"
@@ -57,7 +57,7 @@ class Clones:
             try:
                 if not place.is_mount():
                     place.mkdir(0o700, exist_ok=True)
-                    kernel.mount(device, place, "ext4", kernel.MS_NOATIME, EXT4_OPTIONS)
+                    mount_ext4(device, place)
             except OSError:
                 place.rmdir()
                 raise

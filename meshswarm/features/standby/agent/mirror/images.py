@@ -8,20 +8,29 @@ from contextlib import suppress
 from pathlib import Path
 
 from meshswarm.features.standby.agent.mirror import kernel
+from meshswarm.features.standby.agent.mirror.batch import WriteBatch
 from meshswarm.features.standby.agent.mirror.guards import aligned
 from meshswarm.features.standby.agent.mirror.kernel import BLOCK_BYTES, opened
-from meshswarm.features.standby.agent.mirror.pool import ImagePool, run_program
+from meshswarm.features.standby.agent.mirror.pool import FULL, ImagePool, run_program
 from meshswarm.features.standby.mirror.interface import IMAGE, MIB
 from meshswarm.formats.durable_file import replace_file, sync_folder
 
 EXT4_OPTIONS = (
-    *("-q", "-b", str(BLOCK_BYTES), "-I", "256", "-i", "16384", "-m", "0", "-J", "size=64"),
+    *("-q", "-D", "-b", str(BLOCK_BYTES), "-I", "256", "-i", "16384", "-m", "0", "-J", "size=64"),
     *("-E", "lazy_itable_init=1,lazy_journal_init=1", "-O"),
     "none,has_journal,ext_attr,dir_index,filetype,extent,64bit,flex_bg,sparse_super,"
     "sparse_super2,large_file,huge_file,dir_nlink,extra_isize,metadata_csum",
 )
 """The features are listed, because a standby may have an older kernel than the primary. The journal
-is small, because all of it ends up allocated in the pool."""
+is small, because all of it ends up allocated in the pool. Without direct I/O, the image would count
+as dirty for a while, and the pool could not trim it."""
+
+SPARE_BYTES = 32 * MIB
+"""With less free space in the pool, a write goes to the disk at once, so that it can be refused."""
+
+LOG_BYTES, LOG_SYNCS, LOG_PLACES = MIB // 2, 3, 16
+"""A place of this size counts as part of a log once this many syncs have written there. Only the
+latest places are remembered."""
 
 _RECORD = "record"
 
@@ -33,29 +42,48 @@ class ImageFiles:
         self._pool, self.folder = pool, pool.groups / group
         self._draft = self.folder / "draft.new"
         self._files: dict[str, int] = {}
+        self._batched = IMAGE
+        """The image to which the batch's writes belong."""
+        self._syncs_at: dict[int, int] = {}
         self.is_cloning = False
         """Whether a clone is being made, which takes as long as the image has extents."""
         pool.insist(lambda: self.folder.mkdir(exist_ok=True))
         sync_folder(pool.groups)
         self._draft.unlink(missing_ok=True)
-        self.renew_buffers()
+        self._batch, self._incoming = WriteBatch(), aligned(MIB)
 
     def renew_buffers(self) -> None:
         """Give back the memory that large requests have used."""
-        self._incoming, self._outgoing = aligned(MIB), aligned(MIB)
+        self._incoming = aligned(MIB)
+        self._batch.renew_buffer()
 
-    def close(self, *names: str) -> None:
-        """Close the descriptors of these images, or of all."""
-        for name in names or list(self._files):
+    def close(self) -> None:
+        """Close all descriptors. Writes that were not synced may be lost."""
+        self._close(*self._files)
+        self._batch.close()
+
+    def _close(self, *names: str) -> None:
+        for name in names:
             if name in self._files:
                 os.close(self._files.pop(name))
 
-    def _file(self, name: str) -> int:
+    def _descriptor(self, name: str) -> int:
         if (file := self._files.get(name)) is None:
             if len(self._files) >= 8:
-                self.close(*self._files.keys() - {IMAGE})
+                self._close(*self._files.keys() - {IMAGE})
             file = self._files[name] = os.open(self.folder / name, os.O_RDWR | os.O_DIRECT)
         return file
+
+    def _file(self, name: str) -> int:
+        """Return the descriptor of an image, once the disk has all its writes."""
+        if name == self._batched:
+            self._empty_batch()
+        return self._descriptor(name)
+
+    def _empty_batch(self) -> None:
+        """Write what waits. A write that fails waits on, so that no sync succeeds without it."""
+        if self._batch.runs:
+            self._pool.insist(lambda: self._batch.write_to(self._descriptor(self._batched)))
 
     def _publish(self, name: str, fill: Callable[[int], object]) -> None:
         """Create an image under a name of its own, and rename it once it is durable."""
@@ -81,8 +109,6 @@ class ImageFiles:
         def fill(draft: int) -> None:
             os.ftruncate(draft, size)
             run_program("mkfs.ext4", "e2fsprogs", *EXT4_OPTIONS, self._draft)
-            os.fsync(draft)
-            os.posix_fadvise(draft, 0, 0, os.POSIX_FADV_DONTNEED)
 
         self._publish(IMAGE, fill)
 
@@ -101,11 +127,13 @@ class ImageFiles:
 
     def revert(self, source: Path) -> None:
         """Replace `IMAGE` by a clone of this file of the pool."""
+        self._empty_batch()
         with opened(source) as original:
             self._clone(original, IMAGE)
 
     def _clone(self, source: int, name: str) -> None:
         self.is_cloning = True
+        self._syncs_at.clear()
         try:
             self._publish(name, lambda draft: fcntl.ioctl(draft, fcntl.FICLONE, source))
         finally:
@@ -113,13 +141,16 @@ class ImageFiles:
 
     def rename(self, source: str, name: str) -> None:
         """Rename an image, and replace any image that has the new name."""
-        self.close(source, name)
+        self._empty_batch()
+        self._close(source, name)
         self._pool.insist(lambda: (self.folder / source).rename(self.folder / name))
         sync_folder(self.folder)
 
     def delete(self, name: str) -> None:
         """Delete an image."""
-        self.close(name)
+        if name == self._batched:
+            self._batch.clear()
+        self._close(name)
         self._pool.insist((self.folder / name).unlink)
         sync_folder(self.folder)
 
@@ -142,6 +173,7 @@ class ImageFiles:
 
     def differences(self, name: str, other: str) -> list[tuple[int, int]]:
         """Return the ranges in which two images do not share their blocks."""
+        self._empty_batch()
         with opened(self.folder / name) as first, opened(self.folder / other) as second:
             return list(kernel.unshared(first, second))
 
@@ -158,14 +190,19 @@ class ImageFiles:
     def write(self, name: str, offset: int, data: Buffer) -> None:
         """Write whole blocks."""
         self._check_reserve()
-        rest = self._outgoing[: len(view := memoryview(data))]
-        rest[:] = view
-        try:
-            while (count := os.pwrite(self._file(name), rest, offset)) < len(rest):
-                rest, offset = rest[count:], offset + count
-        except OSError:
+        batch, view = self._batch, memoryview(data)
+        if batch.runs and name == self._batched and batch.add(offset, view):
+            return
+        self._empty_batch()
+        self._batched, file = name, self._descriptor(name)
+        space = os.fstatvfs(file)
+        batch.add(offset, view)
+        if space.f_bavail * space.f_frsize < SPARE_BYTES:
             self._pool.want_space()
-            raise
+            try:
+                batch.write_to(file)
+            finally:
+                batch.clear()
 
     def discard(self, name: str, offset: int, length: int) -> None:
         """Punch a hole."""
@@ -173,7 +210,30 @@ class ImageFiles:
 
     def sync(self, name: str) -> None:
         """Make the contents and the size of an image durable."""
-        os.fdatasync(self._file(name))
+        places = {offset // LOG_BYTES for offset, _, _ in self._batch.runs}
+        file = self._file(name)
+        if name == IMAGE == self._batched and len(places) <= LOG_PLACES // 2:
+            for place in places:
+                self._note_sync(file, place)
+        os.fdatasync(file)
+
+    def _note_sync(self, file: int, place: int) -> None:
+        """Give the image blocks of its own where a log is being written.
+
+        A write to a hole, or to a block that a snapshot shares, makes the pool commit its own log.
+        That takes twice as long as the write, and a log would pay it at each of its commits.
+        """
+        syncs = self._syncs_at[place] = self._syncs_at.pop(place, 0) + 1
+        if len(self._syncs_at) > LOG_PLACES:
+            del self._syncs_at[next(iter(self._syncs_at))]
+        if syncs != LOG_SYNCS:
+            return
+        for start, end in kernel.not_owned(file, place * LOG_BYTES, (place + 1) * LOG_BYTES):
+            try:
+                os.pwrite(file, self.read(IMAGE, start, end - start), start)
+            except OSError as error:  # the contents are the same either way
+                if error.errno not in FULL:
+                    raise
 
     def load(self) -> bytes | None:
         """Return the record that was saved last, or None if there is none."""

@@ -8,6 +8,7 @@ import ctypes
 import errno
 import fcntl
 import os
+import re
 import struct
 from collections import defaultdict
 from collections.abc import Iterator
@@ -30,7 +31,8 @@ _FS_IOC_SETFSLABEL = 0x41009432
 _FIEMAP = 0xC020660B
 _FIEMAP_HEAD, _EXTENT = struct.Struct("=QQIII4x"), struct.Struct("=QQQ16xI12x")
 _FIEMAP_FLAG_SYNC = 1
-_PLAIN_FLAGS = 0x1 | 0x1000 | 0x2000
+_SHARED = 0x2000
+_PLAIN_FLAGS = 0x1 | 0x1000 | _SHARED
 """FIEMAP_EXTENT_LAST, FIEMAP_EXTENT_MERGED and FIEMAP_EXTENT_SHARED."""
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -43,6 +45,11 @@ def call(function: str, *arguments: int | bytes | None) -> int:
     if result < 0:
         raise OSError(ctypes.get_errno(), f"{function}: {os.strerror(ctypes.get_errno())}")
     return result
+
+
+def version() -> tuple[int, ...]:
+    """Return the first two numbers of the kernel's release."""
+    return tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
 
 
 @contextmanager
@@ -167,6 +174,7 @@ class Extent(NamedTuple):
     place: int
     is_plain: bool
     """Whether the bytes at that place are those of the file, such as without compression."""
+    is_shared: bool
 
 
 def extents(file: int, start: int, end: int) -> Iterator[Extent]:
@@ -181,7 +189,15 @@ def extents(file: int, start: int, end: int) -> Iterator[Extent]:
         found = answer[_FIEMAP_HEAD.size :][: count * _EXTENT.size]
         for logical, physical, length, flags in _EXTENT.iter_unpack(found):
             first, start = max(start, logical), min(end, logical + length)
-            yield Extent(first, start, physical + first - logical, not flags & ~_PLAIN_FLAGS)
+            place, is_plain = physical + first - logical, not flags & ~_PLAIN_FLAGS
+            yield Extent(first, start, place, is_plain, is_shared=bool(flags & _SHARED))
+
+
+def not_owned(file: int, start: int, end: int) -> list[tuple[int, int]]:
+    """Return the start and end of each part of a range for which a write needs new blocks."""
+    owned = (x for x in extents(file, start, end) if x.is_plain and not x.is_shared)
+    edges = [start, *(edge for extent in owned for edge in (extent.start, extent.end)), end]
+    return [(first, last) for first, last in batched(edges, 2, strict=True) if first < last]
 
 
 def unshared(*files: int) -> Iterator[tuple[int, int]]:

@@ -36,9 +36,6 @@ each control group, so one container's bulk write does not stand before another 
 RELEASE_S = 3.0
 """How long to wait after an unmount until the kernel lets go of the FUSE file."""
 
-EXT4_OPTIONS = "discard,noinit_itable,errors=remount-ro"
-"""Holes read as zeros, so the inode tables need no zeroing, which would make the image thick."""
-
 _GETATTR, _OPEN, _READ, _WRITE, _STATFS, _RELEASE = 3, 14, 15, 16, 17, 18
 _FSYNC, _INIT, _FALLOCATE = 20, 26, 43
 _UNANSWERED = (2, 36, 42)
@@ -169,6 +166,14 @@ class FuseFile:
             self.has_failed = True
 
 
+def mount_ext4(device: str, folder: Path) -> None:
+    """Mount a thin image. Holes read as zeros, so its inode tables need no zeroing."""
+    options = "discard,noinit_itable,errors=remount-ro"
+    if kernel.version() >= (5, 13):  # it would read and cache the bitmaps of a whole terabyte
+        options += ",no_prefetch_block_bitmaps"
+    kernel.mount(device, folder, "ext4", kernel.MS_NOATIME, options)
+
+
 def remove_mount(folder: Path, flags: int) -> None:
     """Unmount a folder and remove it, so that nothing can be written in the volume's place."""
     kernel.unmount(folder, flags)
@@ -202,7 +207,7 @@ class MountedVolume:
             loop, device = kernel.attach_loop(backing)
         try:
             self._device = os.fstat(loop).st_rdev
-            kernel.mount(device, self._folder, "ext4", kernel.MS_NOATIME, EXT4_OPTIONS)
+            mount_ext4(device, self._folder)
         except OSError:
             self._folder.rmdir()
             raise

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import re
 import shutil
 from collections.abc import Iterable
 from pathlib import Path
@@ -33,7 +32,7 @@ def root_of(pool_dir: str, cluster_id: str, node_id: str) -> Path:
 def lack_for_mirrors(settings: AgentSettings, root: Path) -> str:
     """Return why this host cannot have a pool of images at `root`, and what helps; else ""."""
     release = os.uname().release
-    if tuple(map(int, re.findall(r"\d+", release)[:2])) < OLDEST_LINUX:
+    if kernel.version() < OLDEST_LINUX:
         return f"its kernel is {release}: install Linux 5.8 or later"
     for device, module in (("/dev/fuse", "fuse"), ("/dev/loop-control", "loop")):
         if not Path(device).exists():
