@@ -19,6 +19,7 @@ from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.mirror.guards import APART, aligned
 from meshswarm.features.standby.agent.mirror.images import ImageFiles
 from meshswarm.features.standby.agent.mirror.kernel import BLOCK_BYTES, opened
+from meshswarm.features.standby.agent.mirror.pool import run_program
 from meshswarm.features.standby.mirror.core import Mirror
 from meshswarm.features.standby.mirror.interface import IMAGE, MIB, NotPrimary
 from meshswarm.formats.linux_calls import syncfs
@@ -179,7 +180,16 @@ def remove_mount(folder: Path, flags: int) -> None:
     kernel.unmount(folder, flags)
     kernel.unmount(folder, flags)  # under systemd, the host's mount has also propagated to here
     with suppress(FileNotFoundError):
-        folder.rmdir()  # also removes the copies of the mount that other namespaces have made
+        try:
+            folder.rmdir()  # also removes the copies of the mount that other namespaces have made
+        except OSError as error:
+            if error.errno != errno.EBUSY:
+                raise
+            # Up to version 252, systemd leaves the old root in a unit's namespace. The host's mount
+            # has propagated below that too, where no path reaches it, but the host's unmount does.
+            unmounting = ("umount", "--lazy", "--no-canonicalize", "--internal-only", folder)
+            run_program("nsenter", "util-linux", "--target=1", "--mount", *unmounting)
+            folder.rmdir()
 
 
 class MountedVolume:
