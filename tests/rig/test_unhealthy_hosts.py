@@ -93,7 +93,6 @@ MOVING = {
     "engine stopped": Row("systemctl stop docker docker.socket", START_ENGINE, moves_web=True),
     "node stopped": Row("systemctl stop meshswarm", "systemctl start meshswarm"),
     "overlay cut": Row(dropping(f"udp dport {VXLAN_PORT}"), PASSING, moves_web=True),
-    "node frozen": Row(f"{SIGNAL} STOP meshswarm", "true"),
     "restart fails": Row(
         "echo typo >> /etc/meshswarm/node.toml; ! systemctl restart meshswarm",
         "sed -i /^typo/d /etc/meshswarm/node.toml; systemctl start meshswarm",
@@ -135,6 +134,7 @@ LIVE_RESTORE = """sed -i '{}' /etc/docker/daemon.json; systemctl reload docker; 
 """A node reads the engine's settings every 30 s. A reload ignores a key that was only removed."""
 
 STAYING = {
+    "node frozen": Row(f"{SIGNAL} STOP meshswarm; sleep 25", "true"),
     "mirror killed": Row(f"{KILL_MIRROR}; sleep 15", "true"),
     "engine restarted": Row("systemctl restart docker; sleep 15", "true"),
     "live-restore": Row(

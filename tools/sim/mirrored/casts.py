@@ -2,10 +2,11 @@
 
 from attrs import evolve
 
+from meshswarm.control.standby.wanted import has_own_snapshots, volume_groups_with, wishes_in
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.store.commands import Command, RemoveService
 from meshswarm.store.lookups.standby import failback_of, sorted_groups
-from meshswarm.store.topics.standby import ReturnVolumeGroup
+from meshswarm.store.topics.standby import DropSnapshot, ReturnVolumeGroup
 from meshswarm.store.view import View
 from tools.sim.mirrored.world import MirroredWorld
 from tools.sim.standby.faults import Fault, SynchronousFaults
@@ -21,6 +22,13 @@ class MirrorUser(StandbyUser):
 
     def _policy(self) -> StandbyPolicy:
         return evolve(super()._policy(), allows_loss=self._rng.random() < 0.3)
+
+    def next_chore(self, view: View) -> Command | None:
+        """Also remove the snapshots that prevent a join, as `up` would have demanded first."""
+        for wanted in wishes_in(view).groups:
+            for row in filter(has_own_snapshots, volume_groups_with(view, wanted)[1:]):
+                return DropSnapshot(id=row.id, name=row.kept[0].name)
+        return super().next_chore(view)
 
     def _wish(self, view: View) -> Command | None:
         for row in sorted_groups(view):
