@@ -82,7 +82,7 @@ async def test_an_sqlite_file_needs_a_stop_and_loses_the_present_journal(live, t
             paths={"live": ("app.db",)},
             **more,
         )
-        data = Mock(graft=graft, check_unused=AsyncMock(), create_own=AsyncMock())
+        data = Mock(graft=graft, check_unused=AsyncMock(), create_retained=AsyncMock())
         data.folder_of = AsyncMock(side_effect=tmp_path.joinpath)
         return TransferStep(row, data, None, AsyncMock())
 

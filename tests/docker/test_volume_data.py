@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 
 import docker
 import pytest
+from docker.utils import version_lt
 
 from meshswarm.agent.volumes import folders
 from meshswarm.agent.volumes.data import VolumeData
@@ -66,11 +67,30 @@ async def test_a_copy_keeps_every_kind_of_file(pair: Pair) -> None:
 
 
 async def test_the_usual_engine_lists_the_volumes_that_restores_retain(pair):
-    await pair.data.create_own(name := f"{pair.old}.before-x-1")
+    await pair.data.create_retained(name := f"{pair.old}.before-x-1")
     try:
         assert [name] == await pair.data.own_names()
     finally:
         await pair.data.remove(name)
+
+
+@pytest.mark.parametrize("pair", [True], indirect=True)
+async def test_dockers_prune_spares_retained_data_and_a_removal_deletes_it(pair):
+    name = f"{pair.old}.before-x-1"
+    await pair.data.create_retained(name)
+    await pair.data.create_own(other := f"{pair.old}.restore-x-1")
+    try:
+        await pair.data.replace(name, pair.old)
+        folder = await pair.data.folder_of(name)
+        with docker.from_env().api as api:
+            labels = [f"{key}={value}" for key, value in (await pair.data.labels(name)).items()]
+            named = {} if version_lt(api.api_version, "1.42") else {"all": True}
+            assert [other] == api.prune_volumes({"label": labels, **named})["VolumesDeleted"]
+        await pair.data.replace(pair.new, name)
+        pair.assert_equal()
+    finally:
+        await pair.data.remove(name)
+    assert not folder.exists()
 
 
 async def test_each_way_reads_the_archives_of_the_other(

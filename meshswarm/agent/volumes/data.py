@@ -62,7 +62,8 @@ class VolumeData:
         """Return the folder with the volume's data; None if only the engine can reach it."""
         found = await self._inspect(name)
         bound = device_path(found.get("Options") or {}) if found["Driver"] == "local" else ""
-        return Path(bound) if bound and self._root else await self._folder(name)
+        is_elsewhere = bound and self._root and not folders.is_plain(found)
+        return Path(bound) if is_elsewhere else await self._folder(name)
 
     async def folder_of(self, name: str) -> Path:
         """Return the folder with the data of a volume or path. Raises `Conflict` without one."""
@@ -121,6 +122,12 @@ class VolumeData:
     async def create_own(self, name: str) -> None:
         """Create a volume with this node's labels, which allow pruning it."""
         await self.create(name, (await self._engine()).own_labels)
+
+    async def create_retained(self, name: str) -> None:
+        """Create the volume for data that a restore replaces, which Docker's `prune` must spare."""
+        engine = await self._engine()
+        options = folders.unprunable_options(self._root, name) if self._root else None
+        await self._call(engine.make_volume, name, engine.own_labels, options)
 
     async def check_unused(self, name: str, *, may_run: bool = False) -> list[str]:
         """Return the containers of this node's tasks that mount the volume.

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from meshswarm.errors import Conflict, Unavailable
+from meshswarm.model.volume_transfer import RETAINED_NAME
 
 _TAR = (
     "tar",
@@ -42,7 +43,22 @@ _IN_GROUP = re.compile(r"/.+/pool/sets/[^/]+/live/volumes/([^/]+)")
 
 def is_plain(volume: Mapping[str, Any]) -> bool:
     """Return whether the engine keeps the data of the described volume in its own folder."""
-    return volume["Driver"] == "local" and not volume.get("Options")
+    return volume["Driver"] == "local" and (not volume.get("Options") or is_unprunable(volume))
+
+
+def unprunable_options(root: Path, name: str) -> dict[str, str]:
+    """Return options that bind a volume onto its own folder, below the engine's `root` for volumes.
+
+    They change nothing, but Docker's `prune` skips every volume that has options.
+    """
+    return {"type": "none", "o": "bind", "device": str(root / name / "_data")}
+
+
+def is_unprunable(volume: Mapping[str, Any]) -> bool:
+    """Return whether the described volume holds retained data, and has `unprunable_options`."""
+    device = (volume.get("Options") or {}).get("device", "")
+    name = volume["Name"] if device else ""
+    return bool(RETAINED_NAME.fullmatch(name)) and device.endswith(f"/{name}/_data")
 
 
 def in_group(volume: Mapping[str, Any]) -> Path | None:

@@ -253,7 +253,7 @@ def _by_joint_data(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
     """Yield the `Colocation` of the services whose volumes are copied as one state."""
     names = tuple(spec.name for spec in stack if spec.standby and spec.standby.is_joint)
     if len(names) > 1:
-        yield Colocation(services=names, reason="have their data copied at one moment")
+        yield Colocation(services=names, reason="share a standby")
 
 
 def _has_host_network(spec: ServiceSpec) -> bool:

@@ -281,10 +281,12 @@ def app_title(view: View, row: VolumeGroup, most: int = MAX_TITLE) -> str:
 def losses_in_words(view: View, row: VolumeGroup, lost: Sequence[Switch]) -> str:
     """Return what the last of these takeovers has lost."""
     last = lost[-1]
-    writes = writes_in_words(lost_ms_of(last), last.copied_ms)
+    loss = f"lost {writes_in_words(lost_ms_of(last), last.copied_ms)}"
+    if lost_ms_of(last) is None and not last.copied_ms:
+        loss = "may have lost writes"
     when = f"the last of {len(lost)} takeovers," if lost[1:] else "a takeover"
     source, target = last.source_name or name_of(view, last.source), name_of(view, last.target)
-    rest = f" lost {writes} in {when} from {source} to {target}"
+    rest = f" {loss} in {when} from {source} to {target}"
     return app_title(view, row, MAX_SENTENCE - len(rest)) + rest
 
 

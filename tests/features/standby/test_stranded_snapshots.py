@@ -126,5 +126,5 @@ def test_retained_data_keeps_its_reason_after_its_group_is_gone(restored):
     assert {copy.origin.key: copy.reason for copy in copies} == {
         "x": "before a takeover",
         "y": "a former snapshot: keepme",
-        "z": "the last data of a former primary",
+        "z": "before a takeover or restore",
     }

@@ -163,7 +163,7 @@ def _why_retained(view: View, node_id: NodeId, retained: RetainedData) -> str:
             and switch.at_ms <= retained.at_ms + SKEW_MS
         ]
     if not switches:
-        return "the last data of a former primary"
+        return "before a takeover or restore"
     return "before a restore" if switches[-1].kind is TakeoverKind.RESTORE else "before a takeover"
 
 

@@ -259,8 +259,9 @@ class EngineStorage(EngineConnection):
             sizes[ItemKind.IMAGE, image["Id"]] = image["Size"] - max(0, image.get("SharedSize", 0))
         for volume in usage.get("Volumes") or ():
             sizes[ItemKind.VOLUME, volume["Name"]] = (volume.get("UsageData") or {}).get("Size", -1)
-        for volume in volumes:  # the engine does not measure those with a standby
-            if folder := folders.in_group(volume):
+        for volume in volumes:  # the engine does not measure those with options
+            own = Path(volume["Mountpoint"]) if folders.is_unprunable(volume) else None
+            if folder := folders.in_group(volume) or own:
                 sizes[ItemKind.VOLUME, volume["Name"]] = folders.size_of(folder)
         self.sizes = {key: size for key, size in sizes.items() if size >= 0}
         if (took_s := time.monotonic() - began_s) > QUICK_S:
@@ -270,13 +271,16 @@ class EngineStorage(EngineConnection):
         """Return the bytes of the engine by their kind. Volumes with a standby do not count."""
         usage = self._usage()
         volumes = (volume.get("UsageData") or {} for volume in usage.get("Volumes") or ())
+        with self._changes(Reason.RUNTIME_UNAVAILABLE) as client:
+            retained = filter(folders.is_unprunable, client.volumes()["Volumes"] or ())
+        retained_bytes = sum(folders.size_of(Path(volume["Mountpoint"])) for volume in retained)
         return {
             IMAGES: usage.get("LayersSize", 0),
             BUILD_CACHE: _cache_size(usage),
             CONTAINERS: sum(
                 container.get("SizeRw", 0) for container in usage.get("Containers") or ()
             ),
-            VOLUMES: sum(max(0, volume.get("Size", 0)) for volume in volumes),
+            VOLUMES: retained_bytes + sum(max(0, volume.get("Size", 0)) for volume in volumes),
         }
 
     def build_cache(self) -> int:

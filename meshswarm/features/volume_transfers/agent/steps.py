@@ -156,7 +156,7 @@ class TransferStep:
         await data.check_plain(staged_name(name, self._row.id))  # a prune takes it with the mark
         if await data.labels(mark) is None and await data.labels(name) is not None:
             await data.check_unused(name)
-            await data.create_own(retained)
+            await data.create_retained(retained)
             await data.replace(retained, name)
         await data.create_own(mark)
 
@@ -194,7 +194,7 @@ class TransferStep:
                 return
             if present and not await asyncio.to_thread(os.path.lexists, mark):
                 if is_volume:
-                    await data.create_own(retained)
+                    await data.create_retained(retained)
                 await data.graft(retained, live, present)
             await asyncio.to_thread(folders.mark, mark)
             for journal in journals:

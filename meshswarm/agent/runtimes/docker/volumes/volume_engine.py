@@ -113,14 +113,16 @@ class VolumeEngine(Engine):
             if mount.get("Name") in names or NAMELESS.fullmatch(mount.get("Name") or "")
         }
 
-    def make_volume(self, name: str, labels: Mapping[str, str]) -> None:
+    def make_volume(
+        self, name: str, labels: Mapping[str, str], options: dict[str, str] | None = None
+    ) -> None:
         """Create a volume of the local driver. Nothing happens if it exists.
 
         Labels that name another node as the volume's creator are changed to name this one.
         """
         own = {key: value for key, value in self.own_labels.items() if key in labels}
         with self._changes(Reason.MOUNT_FAILED) as client:
-            client.create_volume(name, labels={**labels, **own})
+            client.create_volume(name, driver_opts=options, labels={**labels, **own})
 
     def visible_root(self) -> Path | None:
         """Return the folder of all volumes, if this process sees it as containers do.
