@@ -36,6 +36,8 @@ class MirrorLedger(Ledger):
         self.pools: dict[NodeId, MirroredHost] = {}
         self.mounts: dict[tuple[TaskId, str], LiveMount] = {}
         """The mount with which each task has started, by the task and the volume."""
+        self.unheard: set[tuple[str, int]] = set()
+        """The writes of tasks that were cut off. A stated loss need not cover them."""
         self._synced_ms: dict[int, int] = {}
         """When each write was synced."""
         self._successors: dict[tuple[str, int], Data] = {}
@@ -173,7 +175,8 @@ class MirrorLedger(Ledger):
         if not (is_allowed or old.takeover.is_accepted):
             raise Violation(f"a takeover lacks synced writes: {stated_ms} ms, and nobody agreed")
         for name, writes in self._synced(old).items() if stated_ms is not None else ():
-            lost = [self._synced_ms.get(at, at) for at in {*writes} - {*base.get(name, ())}]
+            missing = {*writes} - {*base.get(name, ())}
+            lost = [self._synced_ms.get(at, at) for at in missing if (name, at) not in self.unheard]
             if lost and stated_ms is not None:
                 self._trace.counts["stated loss checked"] += 1
                 if stated_ms < (span_ms := max(lost) - min(lost)):

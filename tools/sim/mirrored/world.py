@@ -107,9 +107,12 @@ class MirroredWorld(StandbyWorld):
                 for task_id in host.running()
                 for name in host.volumes_of(task_id)
             }
+            served = {name for task_id in host.answering() for name in host.volumes_of(task_id)}
             for name, (place, mount) in places.items():
                 if place is not None and not (mount and mount.is_busy):
                     place[name] = (*place.get(name, ()), self.clock.now_ms)
+                    if name not in served:
+                        ledger.unheard.add((name, self.clock.now_ms))
                     if mount is None:
                         ledger.confirmed[name] = place[name]
                     else:

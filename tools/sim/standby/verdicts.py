@@ -55,7 +55,9 @@ class Verdicts:
         is_calm = codes <= {"standby_weak"}  # a weak setup excuses no outage
         can_answer = (manager for manager in self._world.managers() if not manager.loop.is_paused)
         leaders = [process.id for process in can_answer if process.leads and is_calm]
-        hidden = [(x, fault) for x in leaders for fault in self._faults(is_promised=not codes)]
+        # In its first minute, a mirrored copy that catches up is a note, which states the risk.
+        is_promised = not codes and all(row["code"] != "standby_copying" for row in rows)
+        hidden = [(x, fault) for x in leaders for fault in self._faults(is_promised=is_promised)]
         self._hidden_since = {pair: before.get(pair, now_ms) for pair in hidden}
         self._world.trace.counts["all is well checked"] += bool(leaders)
         for (_, fault), since_ms in self._hidden_since.items():
@@ -69,9 +71,18 @@ class Verdicts:
         for spec in (service.spec for service in world.ledger.view.sorted_services()):
             for name in sorted(volumes_in(spec, 1)):
                 if name not in answering:
-                    yield f"{name} does not answer"
+                    if not self._is_deaf(name):
+                        yield f"{name} does not answer"
                 elif spec.standby is not None and is_promised and len(world.hosts) > 1:
                     yield from self._unprotected(name, answering[name], spec.standby)
+
+    def _is_deaf(self, name: str) -> bool:
+        """Return whether the volume's primary is heard by a host that it cannot hear.
+
+        The leader then sees no fault. Over TCP, such a cut soon silences both directions.
+        """
+        row, cuts = groups_by_volume(self._world.ledger.view).get(name), self._world.network.cuts
+        return any(row and to == row.primary and (to, from_) not in cuts for from_, to in cuts)
 
     def _unprotected(self, name: str, primary: StandbyHost, policy: StandbyPolicy) -> Iterator[str]:
         world = self._world
