@@ -190,7 +190,8 @@ class SimMirrors(SimVolumes):
         """Take the volume out of the live data."""
         await self._work()
         if group_id in self._owner.stores and volume in (mount := self._mounted(group_id)).data:
-            self._refuse_used([volume])
+            if keeps or self._storage.shown.get(volume) == group_id:
+                self._refuse_used([volume])
             await self.hide(group_id, volume)
             writes = mount.data.pop(volume)
             if keeps:

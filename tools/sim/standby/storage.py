@@ -180,8 +180,9 @@ class SimPool(SimVolumes):
         """Take the volume out of the live data."""
         await self._work()
         if (live := self._storage.live.get(group_id)) is not None and volume in live.data:
-            self._refuse_used([volume])
-            self._storage.shown.pop(volume, None)
+            if keeps or self._storage.shown.get(volume) == group_id:
+                self._refuse_used([volume])
+            await self.hide(group_id, volume)
             writes = live.data.pop(volume)
             if keeps:
                 self._storage.plain[volume] = writes
