@@ -10,6 +10,7 @@ import select
 import shutil
 import socket
 import ssl
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from hashlib import sha256
 from pathlib import Path
@@ -232,6 +233,25 @@ def test_a_link_keeps_the_order_of_all_that_a_slow_peer_has_not_taken():
                 for link in (attached[descriptor] for descriptor, _ in ready):
                     link.push() if link is near else link.receive(take)
     assert sha256(sent).digest() == sha256(received).digest()
+
+
+def test_a_link_that_has_failed_does_not_harm_the_next_one_of_its_thread():
+    key, accepted, poller, attached = bytes(32), queue.SimpleQueue(), select.poll(), {}
+    listener = links.LinkListener(LOOPBACK, 0, lambda *_: key, lambda *link: accepted.put(link[-1]))
+    old, new = (links.TlsLink("b", poller, attached) for _ in range(2))
+    with closing(listener), closing(old), closing(new), ThreadPoolExecutor() as elsewhere:
+        peer, ends = MirrorPeer(LOOPBACK, listener.port, key), []
+        for link in (old, new):
+            link.attach(elsewhere.submit(links.dial, peer, GROUP, "a").result())
+            link.push()
+            ends.append(accepted.get(timeout=60))
+        ends[0].close()
+        for _ in range(3):  # the first makes the peer reset the connection
+            old.send(b"lost")
+        with ends[1]:
+            new.receive(lambda *_: 0)  # nothing has arrived, which is no error
+            new.send(b"kept")
+            assert b"kept" == ends[1].recv(4)
 
 
 async def test_a_certificate_does_not_stand_in_for_the_key(tmp_path):

@@ -330,7 +330,7 @@ class GroupThread:
             try:
                 link.receive(self.mirror.receive)
             except OSError as error:
-                log.info("a link has ended group=%s node=%s: %s", self._name, link.node_id, error)
+                log.warning("a link ended group=%s node=%s: %s", self._name, link.node_id, error)
                 self._drop(link)
 
     def _drop(self, link: TlsLink) -> None:

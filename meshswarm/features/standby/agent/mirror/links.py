@@ -42,6 +42,15 @@ def _context(protocol: ssl._SSLMethod) -> ssl.SSLContext:
     return context
 
 
+def _forget_errors() -> None:
+    """Empty OpenSSL's queue of errors for this thread, as the creation of a TLS object does.
+
+    Python leaves the error of a broken connection there. From then on, each call on any connection
+    would raise that error in place of "would block".
+    """
+    _context(ssl.PROTOCOL_TLS_SERVER).wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
+
+
 def _socket_for(address: str) -> socket.socket:
     return socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
 
@@ -198,6 +207,7 @@ class TlsLink:
         except _WOULD_BLOCK:
             pass
         except OSError:  # the next `receive` reports the end
+            _forget_errors()
             sent = len(data)
             with suppress(OSError):
                 socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
@@ -219,6 +229,9 @@ class TlsLink:
                 count = self._socket.recv_into(inbox[filled:], RECORD_BYTES)
             except _WOULD_BLOCK:
                 break
+            except OSError:
+                _forget_errors()
+                raise
             if not count:
                 raise ConnectionResetError("the peer has closed the link")
             filled += count
