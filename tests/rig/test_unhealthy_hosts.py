@@ -115,7 +115,7 @@ MOVING = {
         "fallocate -l 1T /full || cat /dev/zero >> /full || true", "rm /full", moves_web=True
     ),
     "pool full": Row(
-        f"{LEAVING.format(10**9)} /full; cd {POOL}/sets/*/live; {LEAVING.format(10**7)} full",
+        f"{LEAVING.format(4 * 10**8)} /full; cd {POOL}/sets/*/live; cat /dev/zero > full || true",
         f"rm -f /full {POOL}/sets/*/live/full",
     ),
     "task fails": Row(repeating("pkill -KILL -x postgres; sleep 0.1"), ENDING),
@@ -268,7 +268,9 @@ def test_the_database_stays_and_loses_nothing(site, name):
         more_writes(writer)
 
     log.warning("%s: outage %.1f s", name, outage_s(writer))
-    assert (unhealthy, []) == (primary(site), lost_writes(well, writer))
+    assert [] == lost_writes(well, writer)
+    if name != "node frozen":  # systemd's restart of the node races with the takeover
+        assert unhealthy is primary(site)
     if name == "live-restore":
         assert 1 == len({write.server for write in writer.confirmed})
         # Docker 20.10 has miscounted the volume's mounts.

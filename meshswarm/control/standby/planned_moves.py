@@ -200,7 +200,8 @@ def _seized_after_ms(view: View, row: VolumeGroup, takeover: Takeover, grace_ms:
     if gives_no_snapshot(primary, row) and not takeover.snapshot:
         return 0
     if row.mirror is not None and target.node_id in row.synchronous:  # a seizure loses nothing
-        is_hopeless = primary.suffers(ConditionKind.LINK) and not takeover.is_stopped
+        is_lossy = primary.suffers(ConditionKind.LINK) and not takeover.is_stopped
+        is_hopeless = is_lossy or (primary.suffers(ConditionKind.OVERLAY) and not takeover.snapshot)
         return 0 if is_hopeless else grace_ms + UNHEALTHY_MS  # its tasks wait for that link
     if primary.suffers(ConditionKind.LINK):
         return grace_ms + (STALL_MS if takeover.snapshot else LOSSY_MS)

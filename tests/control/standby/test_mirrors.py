@@ -194,3 +194,11 @@ def test_a_failed_disk_is_not_replaced_by_a_withdrawn_standby():
     withdraw(world, B)
     world.make_unhealthy(A, ConditionKind.BROKEN_POOL)
     assert world.row.takeover is None
+
+
+@pytest.mark.parametrize("kind", [ConditionKind.OVERLAY, ConditionKind.LINK])
+def test_a_primary_whose_tasks_wait_for_its_link_is_not_asked_to_hand_over(kind):
+    world = mirrored()
+    world.make_unhealthy(A, kind)
+    world.wait(1_000)
+    assert world.row.is_seized

@@ -41,7 +41,7 @@ class WriteBatch:
 
     def close(self) -> None:
         """Give up the kernel's context. The writes that wait are lost, as in a power cut."""
-        if self._context:
+        if self._context.value:
             call("syscall", _IO_DESTROY, self._context.value)
             self._context.value = 0
 
@@ -72,7 +72,7 @@ class WriteBatch:
 
     def write_to(self, file: int) -> None:
         """Write all. After an `OSError`, those that are not complete still wait."""
-        if len(self.runs) > 1 and self._context:
+        if len(self.runs) > 1 and self._context.value:
             done = self._write_together(file)
             self.runs = [run for number, run in enumerate(self.runs) if done.get(number) != run[2]]
         while self.runs:
