@@ -8,6 +8,7 @@ import os
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 lazy import ctypes
 
@@ -19,7 +20,7 @@ def pidfd_open(pid: int) -> int:
     """Return a descriptor that becomes readable when the process ends."""
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
-    return _call("syscall", _PIDFD_OPEN, pid, 0)
+    return call("syscall", _PIDFD_OPEN, pid, 0)
 
 
 def pidfd_send_signal(pidfd: int, number: int) -> None:
@@ -27,31 +28,38 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
     if hasattr(signal, "pidfd_send_signal"):
         signal.pidfd_send_signal(pidfd, number)
     else:
-        _call("syscall", _PIDFD_SEND_SIGNAL, pidfd, number, None, 0)
+        call("syscall", _PIDFD_SEND_SIGNAL, pidfd, number, None, 0)
 
 
 def pidfd_getfd(pidfd: int, descriptor: int) -> int:
     """Return a copy of one of the descriptors of the process with this pidfd."""
-    return _call("syscall", _PIDFD_GETFD, pidfd, descriptor, 0)
+    return call("syscall", _PIDFD_GETFD, pidfd, descriptor, 0)
 
 
 def memfd_create(name: str, flags: int = 0) -> int:
     """Return the descriptor of a new file in memory. Other programs do not inherit it."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, os.MFD_CLOEXEC | flags)
-    return _call("memfd_create", name.encode(), 1 | flags)  # MFD_CLOEXEC
+    return call("memfd_create", name.encode(), 1 | flags)  # MFD_CLOEXEC
 
 
 def syncfs(descriptor: int) -> None:
     """Make all writes to the file system of this descriptor durable."""
-    _call("syncfs", descriptor)
+    call("syncfs", descriptor)
 
 
-def _call(function: str, *arguments: int | bytes | None) -> int:
-    result: int = ctypes.CDLL(None, use_errno=True)[function](*arguments)
+def call(function: str, *arguments: int | bytes | None) -> int:
+    """Call a function of the C library that fails with a negative result."""
+    words = (ctypes.c_long(word) if isinstance(word, int) else word for word in arguments)
+    result: int = getattr(_libc(), function)(*words)
     if result < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        raise OSError(ctypes.get_errno(), f"{function}: {os.strerror(ctypes.get_errno())}")
     return result
+
+
+@cache
+def _libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None, use_errno=True)
 
 
 # --- files in memory ------------------------------------------------------------------------------

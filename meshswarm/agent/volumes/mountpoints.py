@@ -9,7 +9,6 @@ a read-only file system, before it enters `_data`. Without a mount, `_data` refu
 All functions block, raise `OSError`, and work in the mount namespace of the process `pid`.
 """
 
-import ctypes
 import errno
 import os
 import re
@@ -20,6 +19,8 @@ from functools import partial
 from pathlib import Path
 
 from attrs import frozen
+
+from meshswarm.formats.linux_calls import call
 
 _SOURCE = "meshswarm-guard:"
 _OPTIONS = "opts.json"
@@ -107,13 +108,13 @@ def _guard(mountpoint: Path, owner: str) -> None:
     if not (home / _OPTIONS).exists():
         return
     with ExitStack() as opened:
-        context = _call("syscall", _FSOPEN, b"tmpfs", _CLOEXEC)
+        context = call("syscall", _FSOPEN, b"tmpfs", _CLOEXEC)
         opened.callback(os.close, context)
-        configure = partial(_call, "syscall", _FSCONFIG, context)
+        configure = partial(call, "syscall", _FSCONFIG, context)
         configure(_SET_STRING, b"source", f"{_SOURCE}{owner}".encode(), 0)
         configure(_SET_STRING, b"mode", b"0701", 0)
         configure(_CREATE, None, None, 0)
-        guard = _call("syscall", _FSMOUNT, context, _CLOEXEC, 0)
+        guard = call("syscall", _FSMOUNT, context, _CLOEXEC, 0)
         opened.callback(os.close, guard)
         os.fchdir(guard)
         opened.callback(os.chdir, "/")
@@ -122,7 +123,7 @@ def _guard(mountpoint: Path, owner: str) -> None:
         configure(_SET_FLAG, b"ro", None, 0)
         configure(_RECONFIGURE, None, None, 0)
         _unmount_all(mountpoint)  # the guard would hide a mount of the engine for ever
-        _call("syscall", _MOVE_MOUNT, guard, b"", _AT_FDCWD, bytes(home), _FROM_DESCRIPTOR)
+        call("syscall", _MOVE_MOUNT, guard, b"", _AT_FDCWD, bytes(home), _FROM_DESCRIPTOR)
 
 
 def _replace(mountpoint: Path, folders: list[Path]) -> None:
@@ -131,24 +132,13 @@ def _replace(mountpoint: Path, folders: list[Path]) -> None:
         return
     _unmount_all(Path(mountpoint.name))
     for folder in folders:
-        _call("mount", bytes(folder), mountpoint.name.encode(), None, _MS_BIND, None)
+        call("mount", bytes(folder), mountpoint.name.encode(), None, _MS_BIND, None)
 
 
 def _unmount_all(place: Path) -> None:
     try:
         while True:
-            _call("umount2", bytes(place), _MNT_DETACH)
+            call("umount2", bytes(place), _MNT_DETACH)
     except OSError as error:
         if error.errno not in (errno.EINVAL, errno.ENOENT):
             raise
-
-
-_libc = ctypes.CDLL(None, use_errno=True)
-
-
-def _call(function: str, *arguments: int | bytes | None) -> int:
-    words = (ctypes.c_long(word) if isinstance(word, int) else word for word in arguments)
-    result: int = _libc[function](*words)
-    if result < 0:
-        raise OSError(ctypes.get_errno(), f"{function}: {os.strerror(ctypes.get_errno())}")
-    return result

@@ -12,8 +12,8 @@ import struct
 from contextlib import suppress
 
 from meshswarm.features.standby.agent.mirror.guards import aligned
-from meshswarm.features.standby.agent.mirror.kernel import call
 from meshswarm.features.standby.mirror.interface import MIB
+from meshswarm.formats.linux_calls import call
 
 RUNS_MAX = 32
 

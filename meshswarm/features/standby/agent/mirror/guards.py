@@ -16,8 +16,9 @@ from functools import cache, partial
 from pathlib import Path
 from queue import SimpleQueue
 
-from meshswarm.features.standby.agent.mirror.kernel import BLOCK_BYTES, call, opened
+from meshswarm.features.standby.agent.mirror.kernel import BLOCK_BYTES, opened
 from meshswarm.features.standby.mirror.interface import MIB
+from meshswarm.formats.linux_calls import call
 
 STOCK_BYTES = 48 * MIB
 """The memory that is taken in advance where taking it later could hang."""

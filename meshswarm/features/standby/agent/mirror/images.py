@@ -11,8 +11,9 @@ from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.mirror.batch import WriteBatch
 from meshswarm.features.standby.agent.mirror.guards import aligned
 from meshswarm.features.standby.agent.mirror.kernel import BLOCK_BYTES, opened
-from meshswarm.features.standby.agent.mirror.pool import FULL, ImagePool, run_program
+from meshswarm.features.standby.agent.mirror.pool import ImagePool, run_program
 from meshswarm.features.standby.mirror.interface import IMAGE, MIB
+from meshswarm.features.standby.mirror.primary import DISK_FULL
 from meshswarm.formats.durable_file import replace_file, sync_folder
 
 EXT4_OPTIONS = (
@@ -232,7 +233,7 @@ class ImageFiles:
             try:
                 os.pwrite(file, self.read(IMAGE, start, end - start), start)
             except OSError as error:  # the contents are the same either way
-                if error.errno not in FULL:
+                if error.errno not in DISK_FULL:
                     raise
 
     def load(self) -> bytes | None:

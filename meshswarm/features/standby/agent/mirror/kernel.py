@@ -4,7 +4,6 @@ The numbers and structures are those of the kernel's `include/uapi/linux`, and t
 and aarch64. Loop devices need Linux 5.8.
 """
 
-import ctypes
 import errno
 import fcntl
 import os
@@ -16,6 +15,8 @@ from contextlib import contextmanager
 from itertools import batched
 from pathlib import Path
 from typing import NamedTuple
+
+from meshswarm.formats.linux_calls import call
 
 BLOCK_BYTES = 4096
 """The block size of all devices and file systems, and the alignment of direct I/O."""
@@ -34,17 +35,6 @@ _FIEMAP_FLAG_SYNC = 1
 _SHARED = 0x2000
 _PLAIN_FLAGS = 0x1 | 0x1000 | _SHARED
 """FIEMAP_EXTENT_LAST, FIEMAP_EXTENT_MERGED and FIEMAP_EXTENT_SHARED."""
-
-_libc = ctypes.CDLL(None, use_errno=True)
-
-
-def call(function: str, *arguments: int | bytes | None) -> int:
-    """Call a function of the C library."""
-    words = (ctypes.c_long(word) if isinstance(word, int) else word for word in arguments)
-    result: int = getattr(_libc, function)(*words)
-    if result < 0:
-        raise OSError(ctypes.get_errno(), f"{function}: {os.strerror(ctypes.get_errno())}")
-    return result
 
 
 def version() -> tuple[int, ...]:

@@ -24,6 +24,7 @@ from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.mirror.kernel import BLOCK_BYTES, opened
 from meshswarm.features.standby.agent.mirror.messages import PoolLimits
 from meshswarm.features.standby.mirror.interface import MIB
+from meshswarm.features.standby.mirror.primary import DISK_FULL
 from meshswarm.formats.durable_file import sync_folder
 
 log = logging.getLogger(__name__)
@@ -43,8 +44,6 @@ RESERVE_BYTES = 16 * MIB
 BALANCE_S = 0.5
 RELEASE_S = 10.0
 """How long to wait until the kernel has taken the pool from a process that has ended."""
-
-FULL = (errno.ENOSPC, errno.EDQUOT)
 
 TRIM_S, URGENT_TRIM_S = 300.0, 5.0
 """How often XFS gives back the blocks that it holds ready around overwritten ones: usually, and
@@ -285,7 +284,7 @@ class ImagePool:
         try:
             change()
         except OSError as error:
-            if error.errno not in FULL:
+            if error.errno not in DISK_FULL:
                 raise
             with self._reserving:
                 self.has_reserve = False

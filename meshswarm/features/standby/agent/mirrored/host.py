@@ -13,6 +13,7 @@ from meshswarm.features.standby.agent.btrfs import system
 from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.mirror.client import Mounted
 from meshswarm.features.standby.agent.mirror.messages import PoolLimits
+from meshswarm.formats.linux_calls import call
 
 MIB, GIB, TIB = 1 << 20, 1 << 30, 1 << 40
 
@@ -50,7 +51,7 @@ def _has_xfs(release: str) -> bool:
     if os.path.exists(f"/lib/modules/{release}/kernel/fs/xfs"):
         return True
     try:  # the node's unit hides the modules, but the kernel loads one that is asked for
-        os.close(kernel.call("syscall", 430, b"xfs", 1))  # fsopen, FSOPEN_CLOEXEC
+        os.close(call("syscall", 430, b"xfs", 1))  # fsopen, FSOPEN_CLOEXEC
     except OSError:
         return False
     return True
