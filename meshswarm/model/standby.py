@@ -166,6 +166,8 @@ class TakeoverKind(Enum):
     """The tasks stop, and the standby gets the last difference."""
     RESTORE = "restore"
     """The tasks stop, and the volume group returns to a kept snapshot or to retained data."""
+    CONVERSION = "conversion"
+    """The tasks stop, and the primary copies the last difference into the mirror."""
 
 
 @frozen(kw_only=True)
@@ -313,6 +315,19 @@ class Mirroring:
     """When the volume group last had a synchronous standby, or else when it was created."""
     lossy_epoch: int = 0
     """The last epoch that ended with a loss. Nodes retain their data of it and of earlier ones."""
+    converted_epoch: int = 0
+    """The epoch in which the data has left a pool of release 0.6; 0 if it was never in one."""
+
+
+@frozen(kw_only=True)
+class Conversion:
+    """The way of a volume group from a pool of release 0.6 into a mirror, while its tasks run."""
+
+    began_ms: int
+    positions: Mapping[str, int] = Factory(dict)
+    """The kept snapshots that the mirror has, with their ids there."""
+    is_copied: bool = False
+    """Whether the mirror has a recent state of the live data too."""
 
 
 @stored_as("VolumeSet", primary="owner", failback_epoch="way_back")
@@ -358,7 +373,7 @@ class VolumeGroup:
     takeovers: int = 0
     """How many takeovers have begun."""
     failure: str = ""
-    """Why the last planned takeover was given up."""
+    """Why the last planned takeover or conversion was given up."""
     failed_ms: int = 0
     last_switch: Switch | None = None
     earlier_switches: tuple[Switch, ...] = ()
@@ -376,6 +391,7 @@ class VolumeGroup:
     stream: Stream = Stream()
     mirror: Mirroring | None = None
     """None if the group is copied in another way."""
+    conversion: Conversion | None = None
     version: Version = field(default=Version(0))
 
     @property

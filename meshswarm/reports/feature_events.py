@@ -123,6 +123,7 @@ _NOUNS = {
     TakeoverKind.LOST: ("takeover", "taken over"),
     TakeoverKind.PLANNED: ("move", "moved"),
     TakeoverKind.RESTORE: ("restore", "restored"),
+    TakeoverKind.CONVERSION: ("conversion", "converted"),
 }
 
 

@@ -40,7 +40,7 @@ from meshswarm.store.handlers import (
 from meshswarm.store.handlers import services as users
 from meshswarm.store.handlers import volume_transfers as transfers
 from meshswarm.store.handlers.git import sources
-from meshswarm.store.handlers.standby import streams, takeovers, volume_groups
+from meshswarm.store.handlers.standby import conversions, streams, takeovers, volume_groups
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics import alerts as alert_commands
 from meshswarm.store.topics import backups as backup_commands
@@ -175,6 +175,7 @@ REGISTRY: Mapping[type, Row] = {
     standby_commands.ReturnVolumeGroup: Row(
         takeovers.go_back, "return {group} to its former node", needs=DEPLOY
     ),
+    standby_commands.ConvertVolumeGroup: Row(conversions.convert, "convert {group}"),
     standby_commands.AcceptLoss: Row(
         takeovers.accept_loss, "accept the loss of writes to {group}", needs=DEPLOY
     ),
@@ -310,6 +311,7 @@ REGISTRY: Mapping[type, Row] = {
     standby_commands.ReportMirror: Row(
         volume_groups.report_mirror, "{node_id} ends round {round} of {group}"
     ),
+    standby_commands.ReportConversion: Row(conversions.report, "{node_id} converts {group}"),
     standby_commands.ReportSync: Row(
         streams.report_sync, "{node_id} ends round {round} of {group}"
     ),

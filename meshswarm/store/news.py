@@ -13,7 +13,15 @@ from meshswarm.model.git import SourceSpec
 from meshswarm.model.network import Wire
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.stack import Stack
-from meshswarm.model.standby import KeptSnapshot, Mirroring, PoolFacts, StandbyPolicy, VolumeGroup
+from meshswarm.model.standby import (
+    Conversion,
+    KeptSnapshot,
+    Mirroring,
+    PoolFacts,
+    StandbyPolicy,
+    TakeoverKind,
+    VolumeGroup,
+)
 from meshswarm.model.task import TaskStatus
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.commands import (
@@ -28,7 +36,9 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.topics.jobs import RemoveJob
 from meshswarm.store.topics.standby import (
+    ConvertVolumeGroup,
     KeepSnapshot,
+    ReportConversion,
     ReportMirror,
     ShapeVolumeGroup,
     SwitchPrimary,
@@ -113,6 +123,13 @@ NEWS |= News(
         StandbyPolicy: frozenset({"allows_loss"}),
         VolumeGroup: frozenset({"mirror"}),
     },
+)
+
+# The conversion of the volume groups of release 0.6.
+NEWS |= News(
+    classes=frozenset({Conversion, ConvertVolumeGroup, ReportConversion}),
+    attributes={VolumeGroup: frozenset({"conversion"})},
+    members={TakeoverKind: frozenset({"CONVERSION"})},
 )
 
 

@@ -18,6 +18,7 @@ from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.priorities import turn_of
 from meshswarm.control.standby.candidates import STALL_MS, takers_of
+from meshswarm.control.standby.conversions import finish_conversion, plan_conversion
 from meshswarm.control.standby.planned_moves import hand_over, is_unused, plan_move, switch_to
 from meshswarm.control.standby.prospects import lack_of_capacity, without_capacity
 from meshswarm.control.standby.shapes import stop_tasks
@@ -65,6 +66,7 @@ def groups_rest(state: PassState) -> bool:
         return False
     is_timed = any(
         row.takeover
+        or row.conversion
         or row.failure
         or row.failback_epoch
         or row.stream.held_ms
@@ -89,8 +91,12 @@ def drive_takeovers(
                 _take_from_unhealthy(state, row, row.takeover)
             elif is_lost(state.view, row.primary):
                 _replace_primary(state, row, silent_ms.get(row.primary, 0), liveness, policy)
+            elif row.takeover is None and row.conversion is not None:
+                plan_conversion(state, row, row.conversion)
             elif row.takeover is None:
                 plan_move(state, row)
+            elif row.takeover.kind is TakeoverKind.CONVERSION:
+                finish_conversion(state, row, row.takeover)
             elif row.is_lost:
                 state.do(CancelTakeover(id=row.id, takeover=row.takeover.number))
             else:

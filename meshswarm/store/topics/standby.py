@@ -47,6 +47,13 @@ class ReturnVolumeGroup:
 
 
 @frozen(kw_only=True)
+class ConvertVolumeGroup:
+    """Bring a volume group of release 0.6 into a mirror. Its tasks restart once, at the end."""
+
+    id: str
+
+
+@frozen(kw_only=True)
 class KeepSnapshot:
     """Let the primary take a snapshot and keep it. The effect has the snapshot's name."""
 
@@ -263,6 +270,21 @@ class ReportMirror:
 
 
 @frozen(kw_only=True)
+class ReportConversion:
+    """Report how far the primary has got with the conversion that began at `began_ms`."""
+
+    id: str
+    node_id: NodeId
+    began_ms: int
+    positions: Mapping[str, int] = Factory(dict)
+    is_copied: bool = False
+    takeover: int = 0
+    """The takeover in which the mirror has got all data, which ends the conversion."""
+    failure: str = ""
+    """Why the primary gives the conversion up."""
+
+
+@frozen(kw_only=True)
 class ReportSync:
     """End a round, and name the standby that has every confirmed commit from now on."""
 
@@ -300,6 +322,7 @@ UserGroupCommand = (
     | RestoreSnapshot
     | SeizeVolumeGroup
     | ReturnVolumeGroup
+    | ConvertVolumeGroup
 )
 GroupReport = (
     ReportPrimary
@@ -309,6 +332,7 @@ GroupReport = (
     | ReportFenced
     | ReportLastWrite
     | ReportMirror
+    | ReportConversion
     | ReportSync
     | ReportServer
     | ReportArchive

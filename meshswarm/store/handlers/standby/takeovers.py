@@ -154,6 +154,8 @@ def begin(transaction: Transaction, command: BeginTakeover) -> Effects:
     row = find_volume_group(transaction.view, command.id)
     if command.kind is TakeoverKind.LOST:
         is_possible = not row.is_lost
+    elif command.kind is TakeoverKind.CONVERSION:
+        is_possible = row.takeover is None and row.conversion is not None
     else:
         is_possible = row.takeover is None and row.standby(command.target) is not None
         is_possible &= not row.policy.streams or command.target == row.stream.sync
@@ -245,7 +247,7 @@ def cancel(transaction: Transaction, command: CancelTakeover) -> Effects:
     row = _with_takeover(row, None)
     if command.message:
         failure = command.message[:MAX_MESSAGE]
-        row = evolve(row, moves_to=None, failure=failure, failed_ms=view.clock_ms)
+        row = evolve(row, moves_to=None, conversion=None, failure=failure, failed_ms=view.clock_ms)
     return put_group(transaction, row)
 
 
@@ -334,6 +336,7 @@ def switch(transaction: Transaction, command: SwitchPrimary) -> Effects:
         base=offer.snapshot,
         takeover=None,
         moves_to=None,
+        conversion=row.conversion if source == target else None,
         kept=tuple(snapshot for snapshot in row.kept if snapshot.is_taken),
         notes_stranded=command.notes_stranded,
         last_switch=Switch(

@@ -73,7 +73,7 @@ def put_group(transaction: Transaction, row: VolumeGroup) -> Effects:
     if row.is_ended:
         if row.spare_epoch != row.epoch:  # its primary has not released or deleted the volumes
             row = _with_stranded(row, row.kept)
-        row = evolve(row, takeover=None, moves_to=None, kept=())
+        row = evolve(row, takeover=None, moves_to=None, conversion=None, kept=())
         row = with_standbys(transaction.view, row, ())
     if row.mirror is not None:
         row = settled(transaction.view, row, row.mirror)
