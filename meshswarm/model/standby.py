@@ -13,6 +13,7 @@ from attrs.validators import and_, ge, gt, le
 from meshswarm.formats.codec import stored_as
 from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.ids import Index, NodeId, Version
+from meshswarm.model.wal import Stream
 
 LEASE_S = 10.0
 """How long a task with a volume group runs on when neither the leader nor its standbys hear its
@@ -256,49 +257,6 @@ class GroupPeer:
     public_key: bytes
     address: str
     """The node's address in the overlay."""
-
-
-@frozen(kw_only=True)
-class Archive:
-    """How much of a database's WAL the repository has."""
-
-    line: str = ""
-    """Names one history without a gap. A restore or a lost write begins another line."""
-    system: int = 0
-    """The identifier that `initdb` gave the database."""
-    timeline: int = 0
-    position: int = 0
-    until_ms: int = 0
-    """The time at `position`, by the database's clock."""
-    gap_ms: int = 0
-    """When the former line ended, if it ended because WAL was missing."""
-    failure: str = ""
-    """Why the last attempt to send WAL has failed."""
-
-
-@stored_as(candidate="heir")
-@frozen(kw_only=True)
-class Stream:
-    """The state of a volume group that PostgreSQL streams. See `docs/internals/postgres.md`."""
-
-    service: str = ""
-    """The service that runs PostgreSQL."""
-    sync: NodeId | None = None
-    """The standby that has every confirmed commit."""
-    round: int = 0
-    """Grows with each decision about `sync`, so that a late report changes nothing."""
-    alone_ms: int = 0
-    """When the volume group last had a synchronous standby, or else when it was created."""
-    candidate: NodeId | None = None
-    """The standby that the leader wants as `sync`."""
-    network: str = ""
-    addresses: Mapping[NodeId, str] = Factory(dict)
-    """The address of each standby's server in `network`."""
-    held_ms: int = 0
-    """Since when new connections wait for the end of a move; 0 if they do not."""
-    remarks: tuple[str, ...] = ()
-    """Warnings about data that no copy protects, such as unlogged tables."""
-    archive: Archive = Archive()
 
 
 @frozen(kw_only=True)

@@ -6,7 +6,8 @@ from attrs import Factory, frozen
 
 from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import Archive, Change, CopyState, StandbyPolicy, Switch, TakeoverKind
+from meshswarm.model.standby import Change, CopyState, StandbyPolicy, Switch, TakeoverKind
+from meshswarm.model.wal import Archive
 
 # --- users --------------------------------------------------------------------------------------
 

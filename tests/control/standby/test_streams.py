@@ -14,8 +14,9 @@ from meshswarm.model.backup import PLAN, BackupPlan
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.node_condition import ConditionKind
-from meshswarm.model.standby import Archive, CopyState, StandbyPolicy
+from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.model.task import TaskState
+from meshswarm.model.wal import Archive
 from meshswarm.raft.types import ConfState
 from meshswarm.reports.problems.standby import findings
 from meshswarm.store.commands import RemoveService, UpdateNode

@@ -21,7 +21,8 @@ from meshswarm.features.backup.decide.wal import DAY_MS
 from meshswarm.features.backup.restic import CACHE_DAYS
 from meshswarm.model.backup import Part, PartKind, backup_id
 from meshswarm.model.postgres import Goal
-from meshswarm.model.standby import Archive, StandbyPolicy
+from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.wal import Archive
 from meshswarm.store.handlers.backups import MAX_BACKUPS
 from meshswarm.store.lookups import backups
 from meshswarm.store.topics.backups import BeginBackup, EndBackup, ForgetBackups, RecordPart

@@ -16,7 +16,7 @@ from meshswarm.features.backup.decide.wal import (
 from meshswarm.model.backup import Backup, Part, PartKind, backup_id
 from meshswarm.model.postgres import Goal, Recovery, Server
 from meshswarm.model.registry import NeededImage
-from meshswarm.model.standby import Archive
+from meshswarm.model.wal import Archive
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 

@@ -23,7 +23,8 @@ from meshswarm.model.backup import Part, PartKind
 from meshswarm.model.backup_messages import SaveOrder, ShipOrder
 from meshswarm.model.postgres import Goal, Mark, Recovery, Server
 from meshswarm.model.registry import NeededImage
-from meshswarm.model.standby import Archive, VolumeGroup
+from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.wal import Archive
 
 log = logging.getLogger(__name__)
 

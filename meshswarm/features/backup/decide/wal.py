@@ -13,7 +13,8 @@ from attrs import frozen
 from meshswarm.errors import Conflict, Corrupt
 from meshswarm.model.backup import Part
 from meshswarm.model.postgres import Goal, Recovery, Server
-from meshswarm.model.standby import Archive, VolumeGroup
+from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.wal import Archive
 from meshswarm.store.lookups.backups import excluded_by, newest_first
 from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups

@@ -8,8 +8,9 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict
 from meshswarm.model.network import TASKS, free_address
-from meshswarm.model.standby import Archive, Copying, CopyState, KeptSnapshot, VolumeGroup
+from meshswarm.model.standby import Copying, CopyState, KeptSnapshot, VolumeGroup
 from meshswarm.model.task import Health, TaskState
+from meshswarm.model.wal import Archive
 from meshswarm.store.handlers.standby.mirrors import doubted
 from meshswarm.store.handlers.standby.volume_groups import (
     MAX_MESSAGE,

@@ -26,8 +26,9 @@ from meshswarm.features.standby.agent.postgres.psql import COMMITS, START_BASE, 
 from meshswarm.features.standby.agent.postgres.servers import PostgresServers
 from meshswarm.model.postgres import HELP, Goal, Mark, Recovery, Server
 from meshswarm.model.registry import NeededImage
-from meshswarm.model.standby import Archive, VolumeGroup
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Reason
+from meshswarm.model.wal import Archive
 from meshswarm.store.topics.standby import ReportArchive
 
 BATCH_BYTES = 256 << 20
