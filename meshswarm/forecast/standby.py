@@ -186,7 +186,7 @@ class SimulatedGroups:
             and not standby.offer
         ):
             yield evolve(report, takeover=takeover.number, snapshot=takeover.snapshot)
-        elif row.copying is not Copying.SNAPSHOTS and standby.state is CopyState.BEHIND:
+        elif row.copying is not Copying.UNCONVERTED and standby.state is CopyState.BEHIND:
             return
         elif standby.state is not CopyState.WHOLE and now_ms >= whole_ms:
             yield evolve(report, state=CopyState.WHOLE)

@@ -159,7 +159,9 @@ def _stacks(view: View, only: Collection[str] | None) -> dict[str, list[Service]
 def _lags(now: View, rest: View, measured: Lags) -> Lags:
     """Return the lag of each copy at rest. Only a copy that is listed as behind can be too old."""
     found: dict[tuple[str, NodeId], int | None] = {}
-    for row in (group for group in rest.volume_sets.values() if group.copying is Copying.SNAPSHOTS):
+    for row in (
+        group for group in rest.volume_sets.values() if group.copying is Copying.UNCONVERTED
+    ):
         present = now.volume_sets.get(row.id)
         for key in ((row.id, standby.node_id) for standby in row.standbys):
             copy = present.standby(key[1]) if present and not present.takeover else None
@@ -408,7 +410,7 @@ def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
                 Gap.IN_MEMORY, f"{_short(spec.name, spec.stack)} {rule.effect}", rule.help, name
             )
     ways = {view.volume_sets[key].copying for key in groups}
-    if len(groups) > 1 and Copying.SNAPSHOTS in ways:
+    if len(groups) > 1 and Copying.UNCONVERTED in ways:
         said = f"the data of {WHO} comes back from different moments"
         way = "`standby: auto` copies it together, if the services can share a node"
         if Copying.STREAM in ways:

@@ -82,8 +82,9 @@ class Copying(Enum):
     """The way in which a volume group's data reaches its standbys."""
 
     MIRROR = "mirror"
-    SNAPSHOTS = "snapshots"
     STREAM = "stream"
+    UNCONVERTED = "unconverted"
+    """Nothing copies the group. It lies in a pool of release 0.6 until it is converted."""
 
 
 @frozen(kw_only=True)
@@ -357,7 +358,12 @@ class VolumeGroup:
         """Return the way in which the data reaches the standbys."""
         if self.mirror is not None:
             return Copying.MIRROR
-        return Copying.STREAM if self.policy.streams else Copying.SNAPSHOTS
+        return Copying.STREAM if self.policy.streams else Copying.UNCONVERTED
+
+    @property
+    def is_unconverted(self) -> bool:
+        """Return whether the group still lies in a pool of release 0.6."""
+        return self.copying is Copying.UNCONVERTED
 
     @property
     def synchronous(self) -> tuple[NodeId, ...]:
@@ -367,12 +373,12 @@ class VolumeGroup:
     @property
     def lease_s(self) -> float:
         """Return the lease of the volume group's tasks."""
-        return LEASE_S if self.copying is Copying.SNAPSHOTS else SHORT_LEASE_S
+        return LEASE_S if self.is_unconverted else SHORT_LEASE_S
 
     @property
     def max_loss_s(self) -> float:
         """Return how many seconds of writes a takeover may lose without a user's word."""
-        is_allowed = self.policy.allows_loss or self.copying is Copying.SNAPSHOTS
+        is_allowed = self.policy.allows_loss or self.copying is Copying.UNCONVERTED
         return self.policy.max_loss_s if is_allowed else 0
 
     def bears(self, lacks_ms: int | None) -> bool:

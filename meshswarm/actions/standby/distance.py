@@ -42,4 +42,4 @@ async def tell_of_far_standbys(client: Client, view: View, stack: str, tell: Tel
 def _synchronous_groups(view: View, stack: str) -> Sequence[VolumeGroup]:
     names = {service.spec.name for service in view.services_of(stack)}
     own = (row for row in sorted_groups(view) if not names.isdisjoint(row.services))
-    return [row for row in own if row.standbys and row.copying is not Copying.SNAPSHOTS]
+    return [row for row in own if row.standbys and row.copying is not Copying.UNCONVERTED]

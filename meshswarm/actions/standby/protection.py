@@ -222,7 +222,7 @@ def _with_former_limit(view: View, spec: ServiceSpec) -> ServiceSpec:
     if not (spec.standby and spec.standby.allows_loss and present and present.standby):
         return spec
     ways = {row.copying for row in volume_groups_of(view, spec.name)}
-    if ways != {Copying.SNAPSHOTS} or present.standby.max_loss_s != spec.standby.max_loss_s:
+    if ways != {Copying.UNCONVERTED} or present.standby.max_loss_s != spec.standby.max_loss_s:
         return spec
     return evolve(spec, standby=evolve(spec.standby, allows_loss=present.standby.allows_loss))
 

@@ -116,7 +116,7 @@ def switched(row: VolumeGroup) -> Step:
     def step(view: View, now: VolumeGroup) -> str:
         if now.epoch > row.epoch:
             last = now.last_switch
-            is_exact = row.copying is not Copying.SNAPSHOTS
+            is_exact = row.copying is not Copying.UNCONVERTED
             is_safe = row.is_lost or (is_exact and last and last.lost_ms == 0)
             if last and last.kind is TakeoverKind.LOST and not is_safe:
                 said = switch_in_words(view, now, last)
@@ -328,7 +328,7 @@ async def _best_copy(client: Client, view: View, row: VolumeGroup) -> tuple[Node
         way = prospect_of(view, row)
         raise Conflict(f"no standby is ready to take {row.title} over yet", details=[str(way)])
     after_ms, node_id = max(copies, key=lambda copy: (copy[1] in row.synchronous, copy))
-    if row.copying is Copying.SNAPSHOTS:
+    if row.copying is Copying.UNCONVERTED:
         return node_id, writes_in_words(None, after_ms)
     is_sync = node_id in row.synchronous and not row.may_have_other_writer
     return node_id, lack_of(view, row, Offer(snapshot="", lacks_ms=0 if is_sync else None))

@@ -38,7 +38,7 @@ def can_own(view: View, row: VolumeGroup) -> Callable[[Node], bool]:
     primary = view.nodes.get(row.primary)
 
     def gets_copy(node: Node) -> bool:
-        if primary is None or primary.id == node.id or row.copying is Copying.SNAPSHOTS:
+        if primary is None or primary.id == node.id or row.copying is Copying.UNCONVERTED:
             return True
         if row.copying is Copying.MIRROR:
             return can_link(node, primary)

@@ -208,7 +208,7 @@ def _is_worth_keeping(view: View, row: VolumeGroup, standby: Standby) -> bool:
         return True
     node, last = view.nodes[standby.node_id], row.last_switch
     has_handed_over = last and (last.kind, last.source) == (TakeoverKind.PLANNED, node.id)
-    slows_commits = row.copying is not Copying.SNAPSHOTS and any(
+    slows_commits = row.copying is not Copying.UNCONVERTED and any(
         x.kind is ConditionKind.LINK for x in node.conditions
     )
     return bool(has_handed_over) and node.state is not NodeState.DOWN and not slows_commits
@@ -251,10 +251,10 @@ def _counts_until_ms(row: VolumeGroup, standby: Standby, node: Node) -> int | No
     if node.is_unhealthy_for_groups or (is_down and is_off):
         return 0
     if is_down or is_off:
-        is_urgent = is_off or row.copying is not Copying.SNAPSHOTS
+        is_urgent = is_off or row.copying is not Copying.UNCONVERTED
         patience_ms = SHORT_PATIENCE_MS if is_urgent else PATIENCE_MS
         return 0 if standby.state is CopyState.COPYING else node.since_ms + patience_ms
-    is_late = standby.state is CopyState.BEHIND or row.copying is not Copying.SNAPSHOTS
+    is_late = standby.state is CopyState.BEHIND or row.copying is not Copying.UNCONVERTED
     is_stuck = is_late and standby.obstacle and not row.obstacle
     return standby.since_ms + SHORT_PATIENCE_MS if is_stuck else None
 

@@ -139,7 +139,7 @@ def _progress(row: VolumeGroup, standby: Standby, status: CopyStatus | None) -> 
     is_catching_up = row.mirror and standby.node_id not in row.synchronous and not row.is_lost
     if standby.state is CopyState.COPYING or is_catching_up:
         return f"{size(status.received_bytes)} received"
-    if row.copying is not Copying.SNAPSHOTS:
+    if row.copying is not Copying.UNCONVERTED:
         return ""
     return "lag unknown" if status.lag_ms is None else f"lag {span(status.lag_ms)}"
 

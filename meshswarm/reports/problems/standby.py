@@ -282,7 +282,7 @@ def _crowding(view: View, row: VolumeGroup) -> Iterator[str]:
 
 
 def _weak_policy(row: VolumeGroup) -> Iterator[str]:
-    if row.copying is Copying.SNAPSHOTS and row.max_loss_s < LEAST_LOSS_S:
+    if row.copying is Copying.UNCONVERTED and row.max_loss_s < LEAST_LOSS_S:
         yield (
             f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
             f"have served for {seconds(LEASE_S)}; set `max_loss` to {seconds(LEAST_LOSS_S)} or more"
@@ -299,7 +299,7 @@ def _weak_votes(view: View, row: VolumeGroup, title: str = "the data") -> Iterat
             f"since the majority needs its vote; {cure}"
         )
     # Without a majority, a primary cannot stop waiting for its synchronous standby.
-    if len(managers) < 3 and (row.copying is not Copying.SNAPSHOTS or not is_on_manager):
+    if len(managers) < 3 and (row.copying is not Copying.UNCONVERTED or not is_on_manager):
         for node in (manager for manager in managers if row.standby(manager.id)):
             yield (
                 f"the tasks with {title} would stop if {node.name} went down, since it has "

@@ -54,7 +54,7 @@ def of_copies(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFindin
     sync = (standby for standby in row.standbys if standby.node_id in row.synchronous)
     has_sync = any(standby.state is not CopyState.COPYING for standby in sync)
     is_healing = any(_catches_up(view, row, standby) for standby in row.standbys)
-    if row.copying is Copying.SNAPSHOTS or has_sync or is_healing:
+    if row.copying is Copying.UNCONVERTED or has_sync or is_healing:
         yield from found
     else:
         yield _alone(view, row, found, now_ms)
@@ -187,7 +187,7 @@ def of_snapshot_copies(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
         view.nodes[x] for x in (row.primary, *(x.node_id for x in row.standbys)) if x in view.nodes
     ]
     lacks = {x.name: pool.mirror_obstacle for x in nodes if (pool := x.description.volume_pool)}
-    if row.copying is not Copying.SNAPSHOTS or lacks.get(name_of(view, row.primary)) is None:
+    if row.copying is not Copying.UNCONVERTED or lacks.get(name_of(view, row.primary)) is None:
         return
     why = "it dates from release 0.6, or from a time when its hosts could not mirror"
     if name := next((name for name, lack in lacks.items() if lack != ""), None):

@@ -101,7 +101,7 @@ def believes_the_disk(patch: pytest.MonkeyPatch) -> None:
         if (report := await right_report(keeper, row)) is None:
             return None
         retained_data, host = (
-            keeper._parts[Copying.SNAPSHOTS].pool._storage.retained_data,
+            keeper._parts[Copying.UNCONVERTED].pool._storage.retained_data,
             keeper._agent.host,
         )
         (live,) = (

@@ -146,7 +146,7 @@ class GroupKeeper:
         serve_stream(agent.endpoint, SEND, self._owner.send)
         serve_call(agent.endpoint, STATUS, self._tell_status)
         agent.symptoms.sources.append(self._condition)
-        self._parts = {Copying.SNAPSHOTS: _Parts(pool, self._owner, self._copies)}
+        self._parts = {Copying.UNCONVERTED: _Parts(pool, self._owner, self._copies)}
         self._mirrored: MirrorPrimaries | None = None
         if servers is not None:
             self._parts[Copying.STREAM] = self._for_streams(servers)
@@ -388,7 +388,7 @@ class GroupKeeper:
 
     def _polled(self, primary: NodeId) -> list[VolumeGroup]:
         rows = (row for _, row in sorted(self._saved.items()) if row.primary == primary)
-        rows = (row for row in rows if row.copying is Copying.SNAPSHOTS)
+        rows = (row for row in rows if row.copying is Copying.UNCONVERTED)
         return [row for row in rows if row.standby(self._me) is not None and not row.is_lost]
 
     async def _keep_polling(self, primary: NodeId) -> None:

@@ -130,7 +130,7 @@ def replace_data(transaction: Transaction, row: VolumeGroup) -> None:
 def doubt_all(transaction: Transaction, _: DoubtStreams) -> Effects:
     """Call no standby synchronous, since lost log entries may have withdrawn it."""
     view = transaction.view
-    for row in (group for group in sorted_groups(view) if group.copying is not Copying.SNAPSHOTS):
+    for row in (group for group in sorted_groups(view) if group.copying is not Copying.UNCONVERTED):
         alone = with_sync(view, row, None)
         if row.mirror is None:
             stream = evolve(alone.stream, round=alone.stream.round + ROUNDS_OF_LOST_LOG)
