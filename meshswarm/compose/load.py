@@ -5,6 +5,7 @@ It makes a `StackSpec` and warnings from Compose text, or reports all errors at 
 
 import posixpath
 from collections.abc import Container, Iterator, Mapping
+from functools import partial
 
 from attrs import Factory, evolve, frozen
 
@@ -77,8 +78,8 @@ class Loaded:
     """The absolute path of the project's folder."""
     rollback_on_failure: bool = True
     """Whether the whole stack is rolled back if its deploy fails."""
-    rehearses: bool = False
-    """Whether the file asks for a rehearsal of each release."""
+    rehearses: bool | None = None
+    """Whether the file asks for a rehearsal of each release, or of none; None for the default."""
     standby: bool | None = None
     """Whether the file asks for `standby: auto`, or refuses it; None if it says neither."""
     exempt: frozenset[str] = frozenset()
@@ -251,8 +252,8 @@ def _made(cursor: Cursor, project: Project, read: Read, look: Look | None) -> Lo
         taken, writable, folders = packer.taken, tuple(packer.writable), tuple(packer.folders)
         files += tuple(content for part in taken for content in part.contents)
     own = root.get("x-meshswarm")
-    if rehearses := own is not None and own.get("rehearse", False):
-        spec = with_services(spec, with_rehearsed_updates)
+    if (rehearses := own.get("rehearse") if own else None) is not None:
+        spec = with_services(spec, partial(with_rehearsed_updates, rehearses=rehearses))
     silent = frozenset(
         f"{name}_{key}"
         for key, section in root.get("services", {}).items()

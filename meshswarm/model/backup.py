@@ -31,7 +31,8 @@ TRIAL = "meshswarm.backup.trial"
 """The label of a temporary service that runs on restored data. Its value is the restore's id."""
 
 REHEARSE = "meshswarm.rehearse"
-"""The label of a service with `update: auto` whose new images are rehearsed first."""
+"""The label of a service with `update: auto` that says whether its new images are rehearsed
+first: `true` or `false`. Without the label, they are if a migration changes."""
 
 REHEARSAL = "meshswarm.rehearsal"
 """The label of a snapshot that exists only for a rehearsal."""

@@ -1,97 +1,97 @@
-"""Run a release on a copy of its stack's data, and refuse it unless it works there."""
+"""Run a release on a copy of its stack's data, and refuse it if it fails there.
 
-import secrets
-from collections.abc import AsyncIterator, Sequence
-from contextlib import aclosing, asynccontextmanager, suppress
+A rehearsal that a user has asked for must pass. The default one, of a release with a migration,
+stops the release only if the new version fails where the present one does not.
+"""
+
+import asyncio
+from collections.abc import Collection, Iterator, Sequence
+from functools import partial
 
 from attrs import evolve
 
-from meshswarm.actions.backups.opening import opened
-from meshswarm.actions.backups.restoring import copy_in_words
-from meshswarm.actions.events import Tell, ignore, info, note, warning
-from meshswarm.actions.files import put
+from meshswarm.actions.backups.rehearsal_run import Failure, RehearsalRun, run_on_copy
+from meshswarm.actions.events import Event, Level, Notice, Tell, ignore, info, note, warning
 from meshswarm.actions.stacks.changes import completed
 from meshswarm.actions.stacks.contents import has_content
-from meshswarm.actions.standby.snapshots import is_release, keep
-from meshswarm.actions.waiting.wait import last_lines
+from meshswarm.actions.standby.snapshots import is_release
 from meshswarm.client import Client
 from meshswarm.compose.convert.files import Content
-from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
+from meshswarm.errors import Conflict, MeshswarmError, NotFound
 from meshswarm.features.backup.decide import rehearsals
-from meshswarm.features.backup.decide.copies import Copy, all_copies, copy_named
-from meshswarm.features.backup.decide.trials import slot_in, tasks_of
-from meshswarm.formats.wording import listed, span
+from meshswarm.formats.wording import count, listed, seconds, span
 from meshswarm.ids import Version
-from meshswarm.model.backup import REHEARSAL, TRIAL, Rehearsal, Restore, TrialResult, trial_files
+from meshswarm.model.backup import Rehearsal
 from meshswarm.model.file import pin_key
-from meshswarm.model.probe import Probes
-from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.standby import VolumeGroup
-from meshswarm.store.commands import Command
 from meshswarm.store.lookups.stack_revisions import migrations_of
-from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
 from meshswarm.store.view import Table, View
 
 WITHOUT = "to go on without a rehearsal, deploy with --no-rehearse"
 
-LINES = 30
-"""How many last lines of a failed service are shown. Its log ends with the copy."""
+LONGEST_S = 300
+"""How long the default rehearsal may delay a release."""
+
+LOOK_S = 2.0
+"""How often the default rehearsal checks that its node has memory and disk space left."""
+
+
+class RehearsalFailed(MeshswarmError):
+    """The new version fails on the copy, and the present one does not."""
+
+
+class RehearsalUnknown(MeshswarmError):
+    """The new version fails on the copy, but the copy may be the reason."""
 
 
 async def rehearse(
-    client: Client, stack: StackSpec, files: Sequence[Content], tell: Tell, *, always: bool = False
+    client: Client,
+    stack: StackSpec,
+    files: Sequence[Content],
+    tell: Tell,
+    *,
+    wanted: bool | None,
+    always: bool = False,
 ) -> None:
     """Rehearse the stack with these configs and secrets, if it starts other tasks, or `always`.
 
-    :raises MeshswarmError: if the release fails, or if the result is unknown.
+    `wanted` is the user's choice, or None for the default.
+
+    :raises MeshswarmError: if the release fails. If `wanted`, also if the result is unknown.
     """
+    if wanted is False or not (wanted or migrations_of(stack)):
+        return
     view = await client.read()
     files = [x for x in files if not await has_content(client, x, view.file(x.kind, x.name))]
     changed = _changed(view, stack, files)
-    if not (changed or always):
+    if not wanted:
+        await _by_default(client, view, stack, changed, files, tell)
+    elif not (changed or always):
         tell(note("nothing is rehearsed, since no service changes"))
-        return
-    release = release_of(view, stack, changed)
-    if left := sorted(x.name for x in stack.services if not rehearsals.can_rehearse(x)):
-        tell(warning(f"the rehearsal leaves out {listed(left)}: meshswarm help rollouts"))
+    else:
+        try:
+            await _rehearse(client, view, stack, changed, files, tell)
+        except (Conflict, NotFound) as error:
+            raise Conflict(
+                f"the release cannot be rehearsed: {error.message}",
+                details=error.details,
+                hint="; ".join(filter(None, ("no service was changed", error.hint, WITHOUT))),
+            ) from None
+
+
+def foretell(view: View, stack: StackSpec, changed: set[str], wanted: bool | None) -> list[Notice]:
+    """Return what a plan says about the rehearsal of a release that changes these services."""
+    said = "the release will be rehearsed on a copy of the data first"
+    if wanted is not None:
+        return [note(said)] if wanted and changed else []
     try:
-        results, lines = await _run(client, stack.name, release, files, tell)
-        failed = next((result for result in results if result.failure), None)
-        old = failed and await _failure_of_present(client, view, stack.name, release, failed, tell)
-    except (Conflict, NotFound) as error:
-        raise Conflict(
-            f"the release cannot be rehearsed: {error.message}",
-            details=error.details,
-            hint="; ".join(filter(None, ("no service was changed", error.hint, WITHOUT))),
-        ) from None
-    if failed and old:
-        raise MeshswarmError(
-            "the result of the rehearsal is unknown, since the present version fails there too",
-            details=[f"new: {failed.failure}", *lines, f"present: {old.failure}"],
-            hint=f"no service was changed. The copy has no internet, so leave {old.service} out "
-            f"with `x-meshswarm: {{backup: {{drill: false}}}}` if it needs that; {WITHOUT}",
-        )
-    if failed:
-        raise MeshswarmError(
-            f"the release has failed its rehearsal: {failed.failure}",
-            details=lines,
-            hint="no service or data was changed; try a fix with `meshswarm plan --rehearse`",
-        )
-    times = (
-        f"; {result.service} "
-        f"{'took' if result.service in release.migrations else 'was ready after'} "
-        f"{span(max(1_000, round(result.took_ms, -3)))}"
-        for result in results
-        if result.service in (*changed, *release.migrations)
+        group = _default_group(view, stack, changed)
+    except Conflict as error:
+        return [note(f"the release will not be rehearsed: {error.message}")]
+    return (
+        [note(f"{said}, since it changes {listed(_migrations(stack, changed))}")] if group else []
     )
-    tell(info(f"the rehearsal has passed{''.join(times)}"))
-    started = (x for x in release.specs if x.name in changed and x.name not in release.migrations)
-    if unchecked := [
-        x.name for x in started if not x.task.healthcheck and x.task.probes == Probes()
-    ]:
-        said = "unless the image has one, a start that answers only with errors passes too"
-        tell(note(f"the file has no health check for {listed(unchecked)}; {said}"))
 
 
 def _changed(view: View, stack: StackSpec, files: Sequence[Content]) -> set[str]:
@@ -118,97 +118,170 @@ def release_of(view: View, stack: StackSpec, changed: set[str]) -> Rehearsal:
     )
 
 
-async def _failure_of_present(
-    client: Client, view: View, stack: str, new: Rehearsal, failed: TrialResult, tell: Tell
-) -> TrialResult | None:
-    """Run the present version on another copy. Return its first failure, if it has one."""
-    if view.service_named(failed.service) is None:
-        return None
-    tell(info(f"{failed.service} has failed on the copy; trying the present version there"))
-    stages = rehearsals.stages_of(new.specs)
-    last = next(at for at, stage in enumerate(stages) if failed.service in (x.name for x in stage))
-    present = (view.service_named(spec.name) for stage in stages[: last + 1] for spec in stage)
-    specs = tuple(
-        service.spec for service in present if service and rehearsals.can_rehearse(service.spec)
-    )
-    old = evolve(new, specs=specs)
-    results, _ = await _run(client, stack, old, (), ignore, title=f"{stack} as it runs now")
-    return next((result for result in results if result.failure), None)
-
-
-async def _run(
+async def _rehearse(
     client: Client,
-    stack: str,
-    release: Rehearsal,
+    view: View,
+    stack: StackSpec,
+    changed: set[str],
     files: Sequence[Content],
     tell: Tell,
-    *,
-    title: str = "",
-) -> tuple[Sequence[TrialResult], list[str]]:
-    """Return the results of the services, and the last lines of the first one that has failed."""
-    if not release.specs:
-        raise Conflict("none of its services can run on a copy")
-    lines: list[str] = []
-    async with _copy_for(client, release) as (view, copy):
-        row = rehearsals.plan_rehearsal(view, secrets.token_hex(4), stack, release, copy)
-        tell(info(f"rehearsing on {copy_in_words(view, row) if row.parts else 'empty volumes'}"))
-        if empty := sorted(rehearsals.left_empty(view, row, release.specs)):
-            tell(warning(f"the rehearsal runs without the data of {listed(empty, most=5)}"))
-        row, commands = await _with_files(client, evolve(row, title=title or stack), release, files)
-        async with opened(client, row, tell, files=commands) as row:
-            results = row.rehearsal.results if row.rehearsal else ()
-            view = await client.read(Table.SERVICES, Table.TASKS)
-            for name in [result.service for result in results if result.failure][:1]:
-                for task in tasks_of(view, row, slot_in(row, name))[:1]:
-                    found = await last_lines(
-                        client, task.id, name, task.status.message, tell, LINES
-                    )
-                    lines = [f"{name} | {line}" for line in found]
-    async with aclosing(client.watch(Table.RESTORES)) as views:  # the deploy needs the capacity
-        async for view in views:
-            if row.id not in view.restores or view.restores[row.id].is_over:
-                break
-    return results, lines
+    group: VolumeGroup | None = None,
+) -> None:
+    """Run the release, and after a failure the present version. The default names a `group`."""
+    release, run = release_of(view, stack, changed), partial(run_on_copy, client, stack.name)
+    if left := sorted(x.name for x in stack.services if not rehearsals.can_rehearse(x)):
+        tell(warning(f"the rehearsal leaves out {listed(left)}: meshswarm help rollouts"))
+    new, old = await run(release, files, tell, group=group), RehearsalRun()
+    if failed := next((x for x in new.failures if view.service_named(x.service)), None):
+        tell(info(f"{failed.service} has failed on the copy; trying the present version there"))
+        present, title = _present(view, release, failed), f"{stack.name} as it runs now"
+        old = await run(present, (), ignore, title=title, group=group)
+    judge(new, old, is_strict=group is None)
+    for failure in new.failures:
+        tell(warning(f"on the copy, {failure.text}, but the present version fails there too"))
+    tell(info("; ".join(("the rehearsal has passed", *_findings(release, new, changed)))))
+    tested = {*release.migrations, *(request.service for request in new.requested)}
+    started = (x for x in release.specs if x.name in changed and x.name not in tested)
+    if unchecked := [x.name for x in started if not (x.task.healthcheck or x.task.probes)]:
+        said = "unless the image has one, a start that answers only with errors passes too"
+        tell(note(f"the file has no health check for {listed(unchecked)}; {said}"))
 
 
-@asynccontextmanager
-async def _copy_for(client: Client, release: Rehearsal) -> AsyncIterator[tuple[View, Copy | None]]:
-    """Yield the state and the copy of the data. A snapshot lasts until the end of the block."""
-    view = await client.read()
-    if not isinstance(source := rehearsals.source_for(view, release.specs), VolumeGroup):
-        yield view, source
+def _present(view: View, new: Rehearsal, failed: Failure) -> Rehearsal:
+    """Return the present version of the services that had started before the failure."""
+    stages = rehearsals.stages_of(new.specs)
+    last = next(at for at, stage in enumerate(stages) if failed.service in (x.name for x in stage))
+    started = stages if failed.route else stages[: last + 1]
+    present = (view.service_named(spec.name) for stage in started for spec in stage)
+    specs = (x.spec for x in present if x and rehearsals.can_rehearse(x.spec))
+    return evolve(new, specs=tuple(specs))
+
+
+def judge(new: RehearsalRun, old: RehearsalRun, *, is_strict: bool) -> None:
+    """Raise `RehearsalFailed` or `RehearsalUnknown`, unless the new version has passed.
+
+    A route that fails in both versions does not count. A service or route that the present version
+    lacks may fail only because the copy has no internet, so it counts only if `is_strict`.
+    """
+    known = {failure.route for failure in old.failures if failure.route}
+    if not (failures := [failure for failure in new.failures if failure.route not in known]):
         return
-    name = await keep(client, view, source, KeepSnapshot(id=source.id, label=REHEARSAL))
-    try:
-        view = await client.read()
-        if (copy := copy_named(all_copies(view, {}, {}, {}, {}), name)) is None:
-            raise Conflict(f"the snapshot of {source.title} is gone")
-        yield view, copy
-    finally:
-        with suppress(NotFound, Unavailable):  # the leader drops it, or has done so
-            await client.propose(DropSnapshot(id=source.id, name=name))
-
-
-async def _with_files(
-    client: Client, row: Restore, release: Rehearsal, files: Sequence[Content]
-) -> tuple[Restore, list[Command]]:
-    """Give new configs and secrets names of their own, since production must not get them yet."""
-    names = {
-        (content.kind, content.name): f"{trial_files(row)}{at}" for at, content in enumerate(files)
-    }
-
-    def renamed(spec: ServiceSpec) -> ServiceSpec:
-        uses = (
-            use
-            if use.version
-            else evolve(use, source=names.get((use.kind, use.source), use.source))
-            for use in spec.task.files
+    if broken := next((failure for failure in old.failures if not failure.route), None):
+        raise RehearsalUnknown(
+            "the result of the rehearsal is unknown, since the present version fails there too",
+            details=[f"new: {failures[0].text}", *failures[0].lines, f"present: {broken.text}"],
+            hint=f"no service was changed. The copy has no internet, so leave {broken.service} out "
+            f"with `x-meshswarm: {{backup: {{drill: false}}}}` if it needs that; {WITHOUT}",
         )
-        return evolve(spec, task=evolve(spec.task, files=tuple(uses)))
+    worked = {*old.requested, *(result.service for result in old.results)}
+    worse = [failure for failure in failures if (failure.route or failure.service) in worked]
+    if not (worse or is_strict):
+        raise RehearsalUnknown(
+            "the result of the rehearsal is unknown, since only a new service or route fails there",
+            details=[failures[0].text],
+        )
+    failed = (worse or failures)[0]
+    raise RehearsalFailed(
+        f"the release has failed its rehearsal: {failed.text}",
+        details=failed.lines,
+        hint="no service or data was changed; try a fix with `meshswarm plan --rehearse`. If only "
+        "the copy's lack of internet is the reason, deploy with --no-rehearse or `rehearse: false`",
+    )
 
-    assert row.opening is not None, "a rehearsal is an opening"
-    release = evolve(release, specs=tuple(map(renamed, release.specs)))
-    commands = [
-        await put(client, x.kind, names[x.kind, x.name], x.data, {TRIAL: row.id}) for x in files
-    ]
-    return evolve(row, opening=evolve(row.opening, rehearsal=release)), commands
+
+def _findings(release: Rehearsal, run: RehearsalRun, changed: Collection[str]) -> Iterator[str]:
+    for result in run.results:
+        if result.service in (*changed, *release.migrations):
+            verb = "took" if result.service in release.migrations else "was ready after"
+            yield f"{result.service} {verb} {span(max(1_000, round(result.took_ms, -3)))}"
+    if answered := len(run.requested) - len(run.failures):
+        yield f"{count(answered, 'route')} answered"
+
+
+# --- the default ----------------------------------------------------------------------------------
+
+
+def _migrations(stack: StackSpec, changed: Collection[str]) -> list[str]:
+    return [spec.name for spec in migrations_of(stack) if spec.name in changed and spec.replicas]
+
+
+def _default_group(view: View, stack: StackSpec, changed: set[str]) -> VolumeGroup | None:
+    """Return the volume group on whose clone the release is rehearsed by default.
+
+    Return None for a first deploy, and for a release without a changed migration or without data.
+
+    :raises Conflict: if the release cannot be rehearsed cheaply and safely.
+    """
+    migrations = _migrations(stack, changed)
+    is_deployed = any(view.service_named(spec.name) for spec in stack.services)
+    if not (migrations and is_deployed and rehearsals.data_for(view, stack.services)):
+        return None
+    release = release_of(view, stack, changed)
+    if not {*migrations} & {*release.migrations}:
+        raise Conflict(f"{listed(migrations)} cannot run on a copy")
+    return rehearsals.group_to_clone(view, release.specs)
+
+
+async def _by_default(
+    client: Client,
+    view: View,
+    stack: StackSpec,
+    changed: set[str],
+    files: Sequence[Content],
+    tell: Tell,
+) -> None:
+    """Rehearse a release with a migration. Raise only `RehearsalFailed`, and report all else."""
+    try:
+        if (group := _default_group(view, stack, changed)) is None:
+            return
+    except Conflict as error:
+        tell(note(f"the release is not rehearsed: {error.message}"))
+        return
+    try:
+        async with asyncio.timeout(LONGEST_S), asyncio.TaskGroup() as tasks:
+            await _check_node(client, group, stack)
+            reason = f"this release changes {listed(_migrations(stack, changed))}"
+            tell(info(f"{reason}, so it is rehearsed first; --no-rehearse skips that"))
+            watching = tasks.create_task(_watch_node(client, group), name="protect production")
+            await _rehearse(client, view, stack, changed, files, partial(_softly, tell), group)
+            watching.cancel()
+    except TimeoutError:
+        why = f"it took more than {seconds(LONGEST_S)}"
+        tell(warning(f"the release goes on without the result of its rehearsal: {why}"))
+    except ExceptionGroup as errors:
+        match errors.exceptions[0]:
+            case RehearsalUnknown() as unknown:
+                tell(warning(f"the release goes on, but {unknown.message} ({unknown.details[0]})"))
+            case MeshswarmError() as obstacle if not isinstance(obstacle, RehearsalFailed):
+                why = ": ".join((obstacle.message, *obstacle.details[:1]))
+                tell(warning(f"the release goes on without a rehearsal: {why}"))
+            case other:
+                raise other from None
+
+
+def _softly(tell: Tell, event: Event) -> None:
+    """Pass warnings on as notes, since nobody has asked for the rehearsal that they are about."""
+    match event:
+        case Notice(Level.WARNING, text):
+            tell(note(text))
+        case _:
+            tell(event)
+
+
+async def _watch_node(client: Client, group: VolumeGroup) -> None:
+    while True:
+        await asyncio.sleep(LOOK_S)
+        await _check_node(client, group)
+
+
+async def _check_node(client: Client, group: VolumeGroup, stack: StackSpec | None = None) -> None:
+    """Raise `Conflict` unless the primary can spare a copy, or a second `stack` as it runs now."""
+    view = await client.read(Table.NODES, *([Table.TASKS] if stack else []))
+    node = rehearsals.clone_node(view, group)
+    stats = await client.stats(node.id, tasks=stack is not None)
+    used = {
+        task.service_name: stats.tasks[task.id].memory_bytes
+        for task in view.tasks_on(node.id)
+        if stack and task.stack == stack.name and task.id in stats.tasks
+    }
+    rehearsals.check_memory(node.name, stats, sum(used.values()))

@@ -145,8 +145,8 @@ async def _release(client: Client, stack: str, now_ms: int, tell: Tell) -> None:
     if not due:
         return
     spec = _renewed(view, stack, due)
-    if any(REHEARSE in service.spec.labels for service in due):
-        await rehearse(client, spec, (), tell)
+    said = {service.spec.labels.get(REHEARSE) for service in due} - {None}
+    await rehearse(client, spec, (), tell, wanted="true" in said if said else None)
     await before_deploy(client, view, spec, {}, tell)
     if present_stack(await client.read(), stack) != put.spec:
         return  # the next round begins with that change

@@ -138,20 +138,7 @@ async def rehearse_only(client: Client, loaded: Loaded, choices: Choices, *, tel
     before = await state_for(client, loaded)
     spec, _ = await prepare(client, before, loaded, choices, ignore)  # the plan had its warnings
     _, spec = await _fetched(client, before, loaded, spec, choices, WAIT_S, tell)
-    await _rehearse(client, loaded, spec, evolve(choices, rehearses=True), tell, always=True)
-
-
-async def _rehearse(
-    client: Client,
-    loaded: Loaded,
-    spec: StackSpec,
-    choices: Choices,
-    tell: Tell,
-    *,
-    always: bool = False,
-) -> None:
-    if choices.will_rehearse(loaded):
-        await rehearse(client, spec, loaded.files, tell, always=always)
+    await rehearse(client, spec, loaded.files, tell, wanted=True, always=True)
 
 
 async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -> Loaded:
@@ -183,7 +170,7 @@ async def submit(
     before = await state_for(client, loaded)
     spec, bindings = await prepare(client, before, loaded, choices, tell)
     part, spec = await _fetched(client, before, loaded, spec, choices, fetch_s, tell)
-    await _rehearse(client, loaded, spec, choices, tell)
+    await rehearse(client, spec, loaded.files, tell, wanted=choices.rehearsal_of(loaded))
     for line in _removals(effect_of(before, specs_of(spec), spec.name).removed, loaded.left_out):
         tell(info(line))
     put = await revisions.put_command(client, before, loaded, spec, choices, tell)

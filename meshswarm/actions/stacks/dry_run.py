@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from attrs import Factory, evolve, frozen
 
+from meshswarm.actions.backups.rehearsing import foretell
 from meshswarm.actions.builds.choice import foretell_builds
 from meshswarm.actions.checks.after import warn_of_displaced, warn_of_full_standbys, warn_of_names
 from meshswarm.actions.checks.before import check_rights
@@ -247,6 +248,17 @@ class Planned:
     before: View = View()
     after: View = View()
 
+    @property
+    def started(self) -> set[str]:
+        """The services that the deploy would create, or give other tasks."""
+        names = (spec.name for spec in self.specs)
+        pairs = ((self.before.service_named(x), self.after.find_service(x)) for x in names)
+        return {
+            new.spec.name
+            for old, new in pairs
+            if old is None or old.revision != new.revision or new.spec.name in self.rebuilt
+        }
+
     def lines(self) -> Iterator[str]:
         """Yield a line for each change, and one with the number of unchanged services."""
         yield from (f"{name}: {change}" for name, change in self.changes.items())
@@ -383,6 +395,9 @@ async def plan(
     warn_of_full_standbys(found.before, end, tell=record)
     warn_of_names(end, loaded.spec.name, tell=record)
     await tell_of_far_standbys(client, end, loaded.spec.name, record)
+    stack = evolve(loaded.spec, services=found.specs)
+    for notice in foretell(found.before, stack, found.started, choices.rehearsal_of(loaded)):
+        record(notice)
     changes = plan_of(
         loaded.spec.name, found.before, found.after, found.effects, by_name, found.rebuilt
     )

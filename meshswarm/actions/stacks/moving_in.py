@@ -148,14 +148,14 @@ async def move_in(
     client: Client, old: OldProject, loaded: Loaded, choices: Choices, wait_s: float, tell: Tell
 ) -> None:
     """Prepare the images, stop the old containers, and deploy the stack on their data."""
-    if choices.will_rehearse(loaded):
+    if choices.rehearsal_of(loaded):
         raise Conflict(
             "the data of Compose's containers has no copy on which to rehearse",
             hint="nothing was changed; take the project over with `meshswarm up --no-rehearse`",
         )
     await _prepare(client, old, loaded, choices, wait_s, tell)
     choices = evolve(choices, rebuild=False, build_on=None, with_logins=False)
-    choices = evolve(choices, moves_in=True, with_snapshots=False)
+    choices = evolve(choices, moves_in=True, with_snapshots=False, rehearses=False)
     async with _told_if_interrupted(old, tell), _halted(client, old, loaded, tell):
         if loaded.writable and choices.project is not None:  # reread the changed folders
             counts = [

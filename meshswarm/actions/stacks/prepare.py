@@ -85,8 +85,8 @@ class Choices:
     foresee: Callable[[StackSpec], Awaitable[None]] = _do_nothing
     """Gets the prepared stack just before it is proposed, when its configs and secrets exist."""
 
-    def will_rehearse(self, loaded: Loaded) -> bool:
-        """Return whether the options or else the file ask for a rehearsal."""
+    def rehearsal_of(self, loaded: Loaded) -> bool | None:
+        """Return whether the options or else the file ask for a rehearsal; None if neither says."""
         return loaded.rehearses if self.rehearses is None else self.rehearses
 
 

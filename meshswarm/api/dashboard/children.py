@@ -26,7 +26,7 @@ WHAT_IF = Work("what-if", "forecast", 180)
 VERDICTS = Work("verdicts", "verdict", 60)
 PLAN = Work("plan", "plan", 180)
 LOG_SEARCH = Work("logs", "log request", 60)
-DEPLOY = Work("deploy", "deploy", 420)
+DEPLOY = Work("deploy", "deploy", 720)  # a rehearsal and the rollout may take five minutes each
 
 _running: WeakKeyDictionary[Backend, Counter[Work]] = WeakKeyDictionary()
 

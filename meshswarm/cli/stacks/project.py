@@ -97,7 +97,7 @@ Rehearse = Annotated[
     typer.Option(
         "--rehearse/--no-rehearse",
         help="Run the release on a copy of the data first, and deploy only if it works there.",
-        show_default="`x-meshswarm.rehearse` in the file, or no",
+        show_default="`x-meshswarm.rehearse` in the file, or if a migration changes",
     ),
 ]
 Yes = Annotated[

@@ -316,7 +316,7 @@ OWN_STACK: Rows = (
     yes(
         "x-meshswarm.rehearse",
         value_types.flag,
-        "Whether each release runs on a copy of the data before it is deployed (false)",
+        "true: each release first runs on a copy of the data; false: none (those with a migration)",
     ),
 )
 

@@ -31,10 +31,10 @@ ATTRIBUTES: Rows = (
 )
 
 
-def with_rehearsed_updates(spec: ServiceSpec) -> ServiceSpec:
-    """Return the service with the label by which `update: auto` knows of `rehearse: true`."""
-    is_auto = spec.labels.get(UPDATE) == "auto"
-    return evolve(spec, labels={**spec.labels, REHEARSE: "true"}) if is_auto else spec
+def with_rehearsed_updates(spec: ServiceSpec, *, rehearses: bool) -> ServiceSpec:
+    """Return the service with the label by which `update: auto` knows the file's `rehearse`."""
+    is_auto, word = spec.labels.get(UPDATE) == "auto", "true" if rehearses else "false"
+    return evolve(spec, labels={**spec.labels, REHEARSE: word}) if is_auto else spec
 
 
 def with_image_updates(spec: ServiceSpec, own: Section | None) -> ServiceSpec:

@@ -6,11 +6,13 @@ from attrs import evolve
 from meshswarm.actions.backups.rehearsing import release_of
 from meshswarm.errors import Conflict, Denied
 from meshswarm.features.backup.decide import rehearsals
-from meshswarm.features.backup.decide.trials import trial_spec
+from meshswarm.features.backup.decide.copies import all_copies
+from meshswarm.features.backup.decide.trials import LEAST_SHARES, trial_spec
 from meshswarm.model.backup import EXCLUDE, OPEN_MS, REHEARSAL, Rehearsal, TrialResult
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import FileKind, FileUse
 from meshswarm.model.network import NetworkUse, Port
+from meshswarm.model.oom_scores import EXPENDABLE
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import Condition, Dependency, RuntimeKind
 from meshswarm.model.stack import StackSpec
@@ -22,7 +24,7 @@ from meshswarm.store.topics.backups import BeginRestores, CloseRestore, MarkOpen
 from meshswarm.store.topics.standby import KeepSnapshot
 from tests.features.backup.test_copies import SHOP, of
 from tests.features.backup.test_decisions import World
-from tests.support.standby_world import A, StandbyWorld
+from tests.support.standby_world import MIRRORING, ONE_COPY, A, StandbyWorld
 
 DB, WEB = of("shop"), of("shop", "web", "files")
 
@@ -41,8 +43,9 @@ def world_with(*specs, nodes=()):
     return world
 
 
-def planned(world, *specs, copy=None):
-    return rehearsals.plan_rehearsal(world.view, "abc", "shop", Rehearsal(specs=specs), copy)
+def planned(world, *specs, copy=None, **options):
+    release = Rehearsal(specs=specs)
+    return rehearsals.plan_rehearsal(world.view, "abc", "shop", release, copy, **options)
 
 
 def test_the_data_comes_from_one_volume_group_or_else_from_a_backup():
@@ -184,3 +187,23 @@ def test_a_limited_key_rehearses_only_what_it_may_deploy():
             check_command(BeginRestores(restores=(planned(world, spec),)), "ci", SHOP, world.view)
     world.do(BeginRestores(restores=(own,)))
     check_command(CloseRestore(id=own.id), "ci", SHOP, world.view)
+
+
+def test_a_trial_runs_its_hooks_without_privileges_and_yields_the_processors():
+    web = changed(WEB, options={"pre_start": [{"command": ["chown"], "privileged": True}]})
+    options = trial_spec(web, "shop_web.1", planned(StandbyWorld(), web)).task.options
+    assert [{"command": ["chown"], "privileged": False}] == options["pre_start"]
+    assert (LEAST_SHARES, EXPENDABLE) == (options["cpu_shares"], options["oom_score_adj"])
+
+
+def test_a_clone_is_rehearsed_only_on_its_own_node_and_within_the_overlay():
+    large = evolve(changed(DB, reservations=Resources(memory_bytes=5 << 30)), standby=ONE_COPY)
+    world = world_with(large, nodes=MIRRORING)
+    assert world.row == rehearsals.group_to_clone(world.view, [large])
+    world.do(KeepSnapshot(id=world.row.id, label=REHEARSAL))
+    (copy,) = all_copies(world.view, {}, {}, {}, {})
+    assert A.id != planned(world, large, copy=copy).node_id
+    with pytest.raises(Conflict, match="no node can run the copy"):
+        planned(world, large, copy=copy, must_clone=True)
+    with pytest.raises(Conflict, match="outside the overlay"):
+        rehearsals.clone_node(StandbyWorld().view, world.row)

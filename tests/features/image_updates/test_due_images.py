@@ -2,6 +2,7 @@
 
 from unittest.mock import AsyncMock
 
+import pytest
 from attrs import evolve
 
 from meshswarm.actions.events import ignore
@@ -176,8 +177,10 @@ def test_a_failure_is_forgotten_after_a_release_by_hand_or_with_updates_off():
         assert ("", []) == (about_image(view, view.find_service("shop_web")), messages(view))
 
 
-async def test_a_new_image_that_fails_its_rehearsal_is_held_back(monkeypatch):
-    labels = with_rehearsed_updates(evolve(service_spec("web"), labels=AUTO)).labels
+@pytest.mark.parametrize("wanted", [True, False, None])
+async def test_a_new_image_that_fails_its_rehearsal_is_held_back(monkeypatch, wanted):
+    web = evolve(service_spec("web"), labels=AUTO)
+    labels = AUTO if wanted is None else with_rehearsed_updates(web, rehearses=wanted).labels
     noon_ms = MIDNIGHT_MS + 3 * HOUR_MS
     client = AsyncMock(**{"read.return_value": state(labels, checked_at_ms=noon_ms)})
     for name in ("prefetch_images", "check_databases", "examine_databases"):
@@ -186,5 +189,6 @@ async def test_a_new_image_that_fails_its_rehearsal_is_held_back(monkeypatch):
     await updates.update_images(client, noon_ms, ignore)
     put, noted = (call.args[0] for call in client.propose.call_args_list)
     assert NEW == trial.call_args.args[1].services[0].task.image_digest
+    assert wanted is trial.call_args.kwargs["wanted"]
     assert OLD == put.spec.services[0].task.image_digest
     assert noted.row.image_problem.endswith("it failed")

@@ -1,9 +1,11 @@
 """Plan the rehearsal of a release: its services, their order, their data and their node."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 
 from attrs import evolve
 
+from meshswarm.answers import NodeStats
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, misfit
 from meshswarm.control.scheduling.occupancy import Occupancy
@@ -23,18 +25,24 @@ from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import OPEN_MS, REHEARSAL, Opening, Rehearsal, Restore, TrialResult
 from meshswarm.model.databases import database_of
-from meshswarm.model.host_data import is_path
+from meshswarm.model.host_data import is_of_host, is_path, path_of
+from meshswarm.model.node import Node
 from meshswarm.model.postgres import Goal
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy, RuntimeKind, ServiceSpec
 from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_backup import VOLUME_NAME
 from meshswarm.store.lookups.backups import Data, data_name, newest_with, part_for, plan_of
 from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.topics.standby import DropSnapshot
 from meshswarm.store.view import View
 
 MIGRATION_S = 1_800.0
 """How long a migration may take in a rehearsal, unless it has a deadline of its own."""
+
+SPARE_MEMORY = 0.1
+"""The share of a node's memory that a default rehearsal leaves free."""
 
 
 def can_rehearse(spec: ServiceSpec) -> bool:
@@ -126,12 +134,55 @@ def source_for(view: View, specs: Sequence[ServiceSpec]) -> VolumeGroup | Copy |
     raise Conflict(said, hint=f"deploy `x-meshswarm: {{standby: auto}}` once, or {way}")
 
 
+def group_to_clone(view: View, specs: Sequence[ServiceSpec]) -> VolumeGroup:
+    """Return the mirrored group with all data that the services write.
+
+    Raises `Conflict` if there is no such group, or if a service could reach beyond its clone.
+    """
+    for spec in specs:
+        for mount in (x for x in spec.task.mounts if x.kind is MountKind.BIND and x.read_only):
+            if not is_of_host(path := path_of(mount)):  # it may have a socket of production
+                raise Conflict(f"{spec.name} mounts the host's path {path}")
+    with suppress(Conflict):  # its message is about backups, which take too long to read
+        if isinstance(source := source_for(view, specs), VolumeGroup) and source.mirror:
+            return source
+    raise Conflict("no mirrored volume group has all of its data")
+
+
+def clone_node(view: View, group: VolumeGroup) -> Node:
+    """Return the group's primary. Raises `Conflict` if a clone could harm production there."""
+    if is_lost(view, group.primary):
+        raise Conflict(f"{name_of(view, group.primary)} is down")
+    node = view.nodes[group.primary]
+    if not node.is_wired:
+        raise Conflict(f"{node.name} is outside the overlay, so the copy could reach its host")
+    if low := node.description.low_volume_pool or node.description.low_disk:
+        raise Conflict(f"{node.name} is low on disk space", details=[low])
+    if node.description.ran_out_of_memory:
+        raise Conflict(f"{node.name} has recently run out of memory")
+    return node
+
+
+def check_memory(node: str, stats: NodeStats, more_bytes: int) -> None:
+    """Raise `Conflict` unless the node keeps `SPARE_MEMORY` if its tasks use `more_bytes`."""
+    free_bytes = stats.memory_bytes - stats.memory_used_bytes
+    if free_bytes - more_bytes < SPARE_MEMORY * stats.memory_bytes:
+        raise Conflict(f"{node} has too little free memory for a copy of the stack")
+
+
 def plan_rehearsal(
-    view: View, key: str, stack: str, release: Rehearsal, copy: Copy | None
+    view: View,
+    key: str,
+    stack: str,
+    release: Rehearsal,
+    copy: Copy | None,
+    *,
+    must_clone: bool = False,
 ) -> Restore:
     """Return the opening with the id `key` that runs the release on the copy.
 
     Volumes that the copy lacks start empty. Raises `Conflict` if no node has the free capacity.
+    With `must_clone`, only the node that has the copy is considered.
     """
     slots, data = _slots(view, release.specs), data_for(view, release.specs)
     parts = {x.name: part for x in data if copy and (part := part_for(copy.content, x))}
@@ -157,7 +208,7 @@ def plan_rehearsal(
     nodes = [
         node_id
         for node_id in dict.fromkeys((*near, *image_nodes(view)))
-        if node_id in image_nodes(view)
+        if node_id in image_nodes(view) and (node_id == near[0] or not must_clone)
     ]
     return _placed(view, [evolve(row, node_id=node_id) for node_id in nodes if node_id], release)
 

@@ -36,6 +36,9 @@ START_S = 600.0
 
 LOWEST_PRIORITY = -(2**31)
 
+LEAST_SHARES = 2
+"""The lowest weight of a container among those that compete for the CPUs."""
+
 _OPTIONS = HARMLESS_OPTIONS - {"mac_address", "dns", "dns_opt", "dns_search"} | {
     "cap_add",
     "security_opt",
@@ -124,12 +127,18 @@ def trial_spec(spec: ServiceSpec, slot: str, row: Restore) -> ServiceSpec:
 
 
 def _for_release(trial: ServiceSpec, spec: ServiceSpec, row: Restore) -> ServiceSpec:
-    """Return the trial for a rehearsal. It has all checks, and yields to every other task."""
+    """Return the trial for a rehearsal. It has all checks and hooks, and yields to other tasks."""
+    hooks = {
+        key: [{**hook, "privileged": False} for hook in spec.task.options[key]]
+        for key in ("pre_start", "post_start")
+        if key in spec.task.options
+    }
+    yielding = {"oom_score_adj": EXPENDABLE, "oom_kill_disable": False, "cpu_shares": LEAST_SHARES}
     task = evolve(
         trial.task,
         probes=spec.task.probes,
         reservations=spec.task.reservations,
-        options={**trial.task.options, "oom_score_adj": EXPENDABLE},
+        options={**trial.task.options, **hooks, **yielding},
     )
     if (main := spec.task.network_service) and slot_in(row, main):
         main = trial_name(slot_in(row, main), row.id)
