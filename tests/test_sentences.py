@@ -27,7 +27,7 @@ OF_OTHER_PROGRAMS = (
     "features/entry/agent/",
     "features/entry/leader/acme_program.py",
     "features/git/program/",
-    "features/standby/agent/btrfs/live_volumes.py",
+    "features/standby/agent/pools/live_volumes.py",
     "features/standby/agent/mirror/guards.py",
     "features/standby/agent/postgres/",
     "formats/sops_files.py",

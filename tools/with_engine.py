@@ -26,6 +26,7 @@ PACKAGES = {
     "nft": "nftables",
     "btrfs": "btrfs-progs",
     "mkfs.xfs": "xfsprogs",
+    "rsync": "rsync",
     "fio": "fio",
     "openssl": "openssl",
     "conntrack": "conntrack",

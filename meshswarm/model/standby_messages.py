@@ -1,4 +1,4 @@
-"""Define the calls between the primary of volume groups, its standbys, and clients."""
+"""Define the calls with which clients ask nodes about their volume groups."""
 
 from collections.abc import Mapping
 
@@ -7,8 +7,13 @@ from attrs import Factory, field, frozen
 from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId
 
-POLL, SEND, STATUS = "standby.poll", "standby.send", "standby.status"
-"""The agents' methods. Standbys call the first two on the primary, and clients call the third."""
+STATUS = "standby.status"
+"""A client's call without a body. The answer has a standby's `CopyStatus` for each group."""
+
+CONVERT_RETAINED = "standby.convert_retained"
+"""An admin's stream. The node brings its retained data from a pool of release 0.6 into its pool of
+images. The body lists the groups whose data stays, because they are not converted and may return to
+it. Each chunk has the id of one converted part as its body."""
 
 LIST_RETAINED = "standby.asides"
 """A client's call without a body. The answer is a list of `RetainedData`, the newest first."""
@@ -22,44 +27,6 @@ its payload. The last chunk has no payload, and the archive's length as its body
 
 REMOVE_RETAINED = "standby.remove_aside"
 """A client's call with an `RetainedOrder`. It can be repeated."""
-
-
-@frozen(kw_only=True)
-class Holding:
-    """The snapshots that a standby has of one volume group."""
-
-    revision: int
-    snapshots: tuple[str, ...]
-
-
-@stored_as(groups="sets")
-@frozen(kw_only=True)
-class Poll:
-    """A standby's question for the newest snapshots of some groups. The answer maps each group that
-    is ready to a `Listing`."""
-
-    node_id: NodeId
-    groups: Mapping[str, Holding]
-
-
-@frozen(kw_only=True)
-class Listing:
-    """The snapshots that the primary has of one volume group."""
-
-    newest: str
-    """The snapshot with all writes from before the poll."""
-    snapshots: tuple[str, ...]
-
-
-@stored_as(group_id="set_id")
-@frozen(kw_only=True)
-class SendOrder:
-    """A standby's request for one snapshot, as the difference to `parent`."""
-
-    node_id: NodeId
-    group_id: str
-    snapshot: str
-    parent: str | None = None
 
 
 @frozen(kw_only=True)

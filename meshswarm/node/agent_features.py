@@ -39,18 +39,20 @@ from meshswarm.model.kept_logs import LIST_KEPT, READ_KEPT
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.standby import PoolFacts
+from meshswarm.model.standby_messages import CONVERT_RETAINED
 from meshswarm.node import systemd
 lazy from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
 lazy from meshswarm.features.compose_projects.agent import ProjectEngine, Projects
 lazy from meshswarm.features.images.agent.cluster_calls import ClusterCalls
 lazy from meshswarm.features.images.agent.prefetching import Prefetcher
 lazy from meshswarm.features.images.agent.service import ImageService
-lazy from meshswarm.features.standby.agent.btrfs.retained_calls import PoolCopies
-lazy from meshswarm.features.standby.agent.btrfs.wiring import add_pools
+lazy from meshswarm.features.standby.agent.old_pool.filler import ImageFiller
+lazy from meshswarm.features.standby.agent.pools.retained_calls import PoolCopies
 lazy from meshswarm.features.standby.agent.postgres.archive import PostgresDatabases
 lazy from meshswarm.features.standby.agent.postgres.containers import Containers
 lazy from meshswarm.features.standby.agent.postgres.folders import Folders
 lazy from meshswarm.features.standby.agent.postgres.servers import PostgresServers, add_servers
+lazy from meshswarm.features.standby.agent.wiring import add_pools
 
 
 class _Standby(NamedTuple):
@@ -216,14 +218,16 @@ def _add_standby(
     mirrors.keep_logs(logs.await_copy)
     containers.engine.await_log = logs.await_copy
     servers = PostgresServers(agent, containers, folders, pool)
+    filler = ImageFiller(agent.identity.node_id, pool, mirrors)
+    serve_stream(agent.endpoint, CONVERT_RETAINED, filler.convert_retained)
     keeper = GroupKeeper(
         agent,
+        mirrors,
         pool,
+        filler,
         datagrams,
         fetch,
-        is_supervised=systemd.is_supervised(),
         servers=servers,
-        mirrors=mirrors,
         check_start=_start_check(agent),
     )
     servers.spare = lambda: keeper.spare

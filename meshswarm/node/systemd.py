@@ -44,15 +44,10 @@ def notify(state: str) -> None:
             return
 
 
-def is_supervised() -> bool:
-    """Return whether systemd runs this process, and starts another if it fails."""
-    return "NOTIFY_SOCKET" in os.environ
-
-
 async def restart_if_frozen(is_needed: Callable[[], bool]) -> None:
     """Let systemd replace this process if it stands still while `is_needed`, until cancelled.
 
-    A new process costs no writes. A takeover would lose all writes since the freeze.
+    A new process leaves the tasks running, where a takeover restarts them.
     """
     is_armed = False
     try:

@@ -6,7 +6,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 from meshswarm.errors import Unavailable
-from meshswarm.features.standby.agent.btrfs.live_volumes import PoolEngine
+from meshswarm.features.standby.agent.pools.live_volumes import PoolEngine
 from tests.support.docker_engine import IMAGE
 
 pytestmark = pytest.mark.docker

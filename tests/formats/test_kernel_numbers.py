@@ -17,8 +17,8 @@ from meshswarm.agent.runtimes.docker.engine import connection
 from meshswarm.agent.runtimes.process import output
 from meshswarm.agent.volumes import folders
 from meshswarm.features.standby.agent import deputy
-from meshswarm.features.standby.agent.btrfs import system
 from meshswarm.features.standby.agent.mirror import batch, kernel
+from meshswarm.features.standby.agent.old_pool import btrfs
 from meshswarm.formats import linux_calls
 from meshswarm.mesh import connections
 from meshswarm.node import process_files
@@ -55,21 +55,16 @@ NUMBERS = {
     "LOOP_CONFIGURE": kernel._LOOP_CONFIGURE,
     "LOOP_CTL_GET_FREE": kernel._LOOP_CTL_GET_FREE,
     "LOOP_GET_STATUS64": kernel._LOOP_GET_STATUS64,
-    "BTRFS_FIRST_FREE_OBJECTID": system._FIRST_INODE,
-    "BTRFS_IOC_GET_SUBVOL_INFO": system._GET_SUBVOL_INFO,
-    "BTRFS_IOC_GET_SUBVOL_ROOTREF": system._GET_SUBVOL_ROOTREF,
-    "BTRFS_IOC_FS_INFO": system._FS_INFO,
-    "BTRFS_IOC_DEV_INFO": system._DEV_INFO,
+    "BTRFS_FIRST_FREE_OBJECTID": btrfs._FIRST_INODE,
+    "BTRFS_IOC_GET_SUBVOL_ROOTREF": btrfs._GET_SUBVOL_ROOTREF,
+    "BTRFS_IOC_FS_INFO": btrfs._FS_INFO,
+    "BTRFS_IOC_DEV_INFO": btrfs._DEV_INFO,
 }
 
 LAYOUTS = {
-    "btrfs_ioctl_get_subvol_info_args": (
-        system._SUBVOL_INFO,
-        "generation flags uuid parent_uuid otransid",
-    ),
-    "btrfs_ioctl_get_subvol_rootref_args": (system._ROOTREFS, "num_items"),
-    "btrfs_ioctl_fs_info_args": (system._FILE_SYSTEM_INFO, "fsid"),
-    "btrfs_ioctl_dev_info_args": (system._DEVICE_INFO, "devid bytes_used total_bytes"),
+    "btrfs_ioctl_get_subvol_rootref_args": (btrfs._ROOTREFS, "num_items"),
+    "btrfs_ioctl_fs_info_args": (btrfs._FILE_SYSTEM_INFO, "fsid"),
+    "btrfs_ioctl_dev_info_args": (btrfs._DEVICE_INFO, "devid bytes_used total_bytes"),
     "iocb": (batch._REQUEST, "aio_data aio_lio_opcode aio_fildes aio_buf aio_nbytes aio_offset"),
     "io_event": (batch._EVENT, "data res"),
     "ucred": (connection._CREDENTIALS, "pid uid gid"),

@@ -8,8 +8,8 @@ from pathlib import Path
 import docker
 
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
-from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
 from meshswarm.features.standby.agent.mirrored.mirror_pool import MirrorPool
+from meshswarm.features.standby.agent.old_pool.btrfs_pool import BtrfsPool
 from meshswarm.mesh.keys import generate
 from meshswarm.model.node import NodeRole
 from tests.support.docker_engine import IMAGE

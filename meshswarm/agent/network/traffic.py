@@ -152,11 +152,6 @@ class Traffic:
         """Return the nodes to which the overlay is cut, or loses packets."""
         return symptoms_of(self._echoes.links if self._host.is_connected else {})
 
-    def hears(self, node_id: NodeId) -> bool:
-        """Return whether this node's host has answered one of the last pings."""
-        is_asked = self._host.is_connected and node_id in self._echoes.links
-        return is_asked and node_id not in self._silent
-
     async def is_cut_off(self) -> bool:
         """Return whether several other nodes are up, and none of them answers over the overlay."""
         outlook = self._outlook

@@ -6,11 +6,10 @@ from meshswarm.formats import codec
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.postgres import EXAMINE, FOLLOW, Examination
 from meshswarm.model.standby_messages import (
+    CONVERT_RETAINED,
     LIST_RETAINED,
-    POLL,
     READ_RETAINED,
     REMOVE_RETAINED,
-    SEND,
     SNAPSHOT_SIZES,
     STATUS,
     RetainedOrder,
@@ -41,14 +40,13 @@ def _check_examined(view: View, call: NodeCall) -> None:
 
 
 METHODS = {
-    POLL: NodeMethod(check_worker=_speaks_for_itself),
-    SEND: NodeMethod(check_worker=_speaks_for_itself),
     FOLLOW: NodeMethod(check_worker=_speaks_for_itself),
     EXAMINE: NodeMethod(
         need=Need(AccessRole.DEPLOY, "examining a database"), check_client=_check_examined
     ),
     STATUS: NodeMethod(need=Need(AccessRole.VIEW)),
     LIST_RETAINED: NodeMethod(need=Need(AccessRole.VIEW)),
+    CONVERT_RETAINED: NodeMethod(need=Need(AccessRole.ADMIN, "converting retained data")),
     SNAPSHOT_SIZES: NodeMethod(need=Need(AccessRole.VIEW)),
     READ_RETAINED: NodeMethod(
         need=Need(AccessRole.DEPLOY, "reading retained data"), check_client=_check_volumes

@@ -1,17 +1,10 @@
-"""Decide which snapshots a node fetches and keeps, and what a standby reports. Pure functions."""
+"""Decide which snapshots a node keeps, and what a standby reports. Pure functions."""
 
 from collections.abc import Collection, Mapping, Set
 
 from meshswarm.features.standby.mirror.interface import MirrorRole, MirrorStatus, Roles
 from meshswarm.ids import NodeId
 from meshswarm.model.standby import KEPT_PREFIX, CopyState, TakeoverKind, VolumeGroup, order_of
-from meshswarm.model.standby_messages import Listing
-
-UNANSWERED_MS = 10_000
-"""If its primary does not answer, a copy is behind after this time at the latest."""
-
-FROZEN_MS = 22_000
-"""How long a standby waits for a silent primary that systemd is expected to restart."""
 
 
 def newest_copy(row: VolumeGroup, snapshots: Collection[str]) -> str:
@@ -19,32 +12,12 @@ def newest_copy(row: VolumeGroup, snapshots: Collection[str]) -> str:
     return max(filter(row.can_start_from, snapshots), key=order_of, default="")
 
 
-def state_of(row: VolumeGroup, snapshots: Collection[str], lag_ms: int) -> CopyState:
-    """Return the state of a copy that had all writes `lag_ms` ago."""
-    if not newest_copy(row, snapshots):
-        return CopyState.COPYING
-    return CopyState.BEHIND if lag_ms > row.policy.behind_ms else CopyState.WHOLE
+def superfluous(row: VolumeGroup, snapshots: Set[str]) -> list[str]:
+    """Return the snapshots of the old pool that a node can delete.
 
-
-def to_fetch(row: VolumeGroup, listing: Listing, snapshots: Set[str]) -> list[str]:
-    """Return the snapshots that a standby lacks: the newest, since it protects the data, and then
-    the kept ones."""
-    kept = (snapshot.name for snapshot in reversed(row.kept) if snapshot.name in listing.snapshots)
-    return [name for name in (listing.newest, *kept) if name not in snapshots]
-
-
-def parent_for(listing: Listing, snapshots: Set[str]) -> str | None:
-    """Return the snapshot of both nodes to which the difference is probably the smallest."""
-    return max(snapshots & set(listing.snapshots), key=_closeness, default=None)
-
-
-def _closeness(snapshot: str) -> tuple[tuple[int, int, int], int, str]:
-    return order_of(snapshot), len(snapshot), snapshot
-
-
-def superfluous(row: VolumeGroup, snapshots: Set[str], needed: Set[str]) -> list[str]:
-    """Return the snapshots that a node can delete. It keeps its newest one and those `needed`."""
-    kept = {*(snapshot.name for snapshot in row.kept), *needed}
+    It keeps its newest one, from which release 0.6 would number the next after a way back.
+    """
+    kept = {snapshot.name for snapshot in row.kept}
     kept.add(row.base if row.started_epoch < row.epoch else "")
     kept.add(max(snapshots, key=order_of, default=""))
     kept.add(newest_copy(row, snapshots))
@@ -73,14 +46,6 @@ def is_ahead(row: VolumeGroup, epoch: int | None, snapshots: Collection[str]) ->
     """
     regular = (snapshot for snapshot in snapshots if not snapshot.startswith(KEPT_PREFIX))
     return (epoch or 0) > row.epoch or any(order_of(name)[0] > row.revision for name in regular)
-
-
-def bytes_to_run(used_bytes: int) -> int:
-    """Return the free space that tasks need to start from a copy in a pool with this much data.
-
-    The snapshot keeps its blocks, so all that a database rewrites in its recovery takes new space.
-    """
-    return min(used_bytes // 3, 2 << 30)
 
 
 def unmeasured(row: VolumeGroup, me: NodeId) -> list[int]:

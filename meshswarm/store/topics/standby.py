@@ -279,6 +279,7 @@ class ReportConversion:
     began_ms: int
     positions: Mapping[str, int] = Factory(dict)
     is_copied: bool = False
+    """Whether a last pass would be short. If not, stopped tasks start again."""
     takeover: int = 0
     """The takeover in which the mirror has got all data, which ends the conversion."""
     failure: str = ""

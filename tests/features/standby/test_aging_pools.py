@@ -12,10 +12,11 @@ from random import Random
 import pytest
 
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.standby.agent.btrfs import storage, system
-from meshswarm.features.standby.agent.btrfs.retained import retained_in
-from meshswarm.features.standby.agent.btrfs.retained_calls import PoolCopies
-from meshswarm.features.standby.agent.btrfs.system import UNREADABLE
+from meshswarm.features.standby.agent.old_pool import btrfs, storage
+from meshswarm.features.standby.agent.pools import system
+from meshswarm.features.standby.agent.pools.health import UNREADABLE
+from meshswarm.features.standby.agent.pools.retained import retained_in
+from meshswarm.features.standby.agent.pools.retained_calls import PoolCopies
 from meshswarm.model.backup import Origin, OriginKind
 from tests.features.standby import test_btrfs_pool
 from tests.support.btrfs_pools import GROUP, MIB, sh
@@ -82,7 +83,7 @@ def settled_use(pool):
     counters = Path("/sys/fs/btrfs", name, "allocation")
     return {
         "file": pool.root.with_suffix(".img").stat().st_size,
-        "chunks": system.allocation(pool.root)[0],
+        "chunks": btrfs.allocation(pool.root)[0],
         "data": int((counters / "data/bytes_used").read_text()),
         "metadata": int((counters / "metadata/bytes_used").read_text()),
         "subvolumes": len(sh("btrfs", "subvolume", "list", pool.root).splitlines()),
@@ -162,12 +163,12 @@ async def test_a_pool_without_space_for_metadata_is_full_although_df_shows_free_
 async def test_a_pool_that_cannot_grow_gives_sparse_chunks_to_its_metadata(host, monkeypatch):
     monkeypatch.setattr(storage, "COMPACT_S", 0.01)
     pool = await fragmented_pool(host)
-    first_bytes = system.metadata_chunks(pool.root)[1]
+    first_bytes = btrfs.metadata_chunks(pool.root)[1]
 
     async def has_space():
         await pool._tend()
-        free, whole = system.metadata_chunks(pool.root)
-        allocated, total = system.allocation(pool.root)
+        free, whole = btrfs.metadata_chunks(pool.root)
+        allocated, total = btrfs.allocation(pool.root)
         return free >= whole // 4 + 8 * MIB or total - allocated >= total // 20
 
     async with asyncio.TaskGroup() as group:
@@ -179,6 +180,6 @@ async def test_a_pool_that_cannot_grow_gives_sparse_chunks_to_its_metadata(host,
                     await asyncio.sleep(0.05)
         compacting.cancel()
 
-    free, whole = system.metadata_chunks(pool.root)
+    free, whole = btrfs.metadata_chunks(pool.root)
     assert whole - free > first_bytes
     assert "" == pool.facts.low_space

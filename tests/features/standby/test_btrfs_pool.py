@@ -12,18 +12,19 @@ from types import SimpleNamespace
 import docker
 import pytest
 from attrs import evolve
+from meshswarm.features.standby.agent.primaries import Primaries
 
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import Filling
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
-from meshswarm.features.standby.agent.btrfs import live_volumes, storage, system
-from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
-from meshswarm.features.standby.agent.btrfs.live_volumes import PoolEngine
-from meshswarm.features.standby.agent.btrfs.retained_calls import RetainedCalls
-from meshswarm.features.standby.agent.btrfs.system import use_of
-from meshswarm.features.standby.agent.pool import Contents
-from meshswarm.features.standby.agent.primaries import Primaries
+from meshswarm.features.standby.agent.old_pool import btrfs, storage
+from meshswarm.features.standby.agent.old_pool.btrfs_pool import BtrfsPool
+from meshswarm.features.standby.agent.pools import live_volumes, system
+from meshswarm.features.standby.agent.pools.health import use_of
+from meshswarm.features.standby.agent.pools.interface import Contents
+from meshswarm.features.standby.agent.pools.live_volumes import PoolEngine
+from meshswarm.features.standby.agent.pools.retained_calls import RetainedCalls
 from meshswarm.model.standby import (
     RETAINED_PREFIX,
     Change,
@@ -426,7 +427,7 @@ async def test_subvolumes_in_a_volume_stop_the_copies_loudly_and_are_never_delet
     await pool.retire(GROUP, keeps=False)
     assert list(pool.root.glob("asides/*/volumes/*/inner"))
     await pool.begin(GROUP, 3, f"{RETAINED_PREFIX}1")
-    assert (True, []) == (system.is_subvolume(Path(inner)), list(pool.root.glob("asides/*")))
+    assert (True, []) == (btrfs.is_subvolume(Path(inner)), list(pool.root.glob("asides/*")))
     assert 3 == (await pool.contents(GROUP)).epoch
 
 

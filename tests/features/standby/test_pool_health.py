@@ -4,7 +4,9 @@ import errno
 
 import pytest
 
-from meshswarm.features.standby.agent.btrfs.system import (
+from meshswarm.features.standby.agent.mirror.messages import MirrorReport
+from meshswarm.features.standby.agent.mirrored.mirror_pool import condition_in
+from meshswarm.features.standby.agent.pools.health import (
     BROKEN,
     FULL,
     HANGING,
@@ -12,8 +14,6 @@ from meshswarm.features.standby.agent.btrfs.system import (
     UNREADABLE,
     PoolHealth,
 )
-from meshswarm.features.standby.agent.mirror.messages import MirrorReport
-from meshswarm.features.standby.agent.mirrored.mirror_pool import condition_in
 
 GIB = 1 << 30
 

@@ -8,8 +8,8 @@ import pytest
 
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import VolumeData
-from meshswarm.features.standby.agent.btrfs import storage
-from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage
+from meshswarm.features.standby.agent.old_pool import storage
+from meshswarm.features.standby.agent.old_pool.storage import MIB, Storage
 from meshswarm.features.volume_transfers.agent.steps import TransferStep
 from meshswarm.model.node import NodeRole
 from meshswarm.model.volume_transfer import (

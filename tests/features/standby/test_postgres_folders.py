@@ -13,7 +13,7 @@ from attrs import evolve
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.standby.agent.btrfs import system
+from meshswarm.features.standby.agent.pools import system
 from meshswarm.features.standby.agent.postgres import servers
 from meshswarm.features.standby.agent.postgres.folders import Folders
 from meshswarm.features.standby.agent.postgres.follower import CopyServer

@@ -11,12 +11,12 @@ from types import SimpleNamespace
 
 import docker
 import pytest
+from meshswarm.features.standby.agent.primaries import Primaries
 
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
-from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
-from meshswarm.features.standby.agent.btrfs.retained_calls import RetainedCalls
-from meshswarm.features.standby.agent.pool import Contents
-from meshswarm.features.standby.agent.primaries import Primaries
+from meshswarm.features.standby.agent.old_pool.btrfs_pool import BtrfsPool
+from meshswarm.features.standby.agent.pools.interface import Contents
+from meshswarm.features.standby.agent.pools.retained_calls import RetainedCalls
 from meshswarm.model.node import NodeRole
 from tests.support.released_data import last_state, owner_of, unpack_volumes
 from tests.support.volume_files import facts_of

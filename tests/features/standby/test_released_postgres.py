@@ -16,7 +16,7 @@ from meshswarm.agent.settings import AgentSettings
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.features.backup.agent.fetching import Fetcher
 from meshswarm.features.backup.restic import Restic
-from meshswarm.features.standby.agent.pool import Contents
+from meshswarm.features.standby.agent.pools.interface import Contents
 from meshswarm.features.standby.agent.postgres.archive import PostgresDatabases
 from meshswarm.features.standby.agent.postgres.containers import Containers
 from meshswarm.features.standby.agent.postgres.folders import Folders

@@ -9,7 +9,7 @@ from meshswarm.errors import Unavailable
 from meshswarm.features.backup.decide.copies import all_copies
 from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.copies import Copies
-from meshswarm.features.standby.agent.pool import Contents
+from meshswarm.features.standby.agent.pools.interface import Contents
 from meshswarm.model.backup import RestorePhase
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.standby_messages import RetainedData

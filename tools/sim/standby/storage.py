@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from attrs import Factory, define
 
 from meshswarm.errors import Conflict, Unavailable
-from meshswarm.features.standby.agent.pool import Contents
+from meshswarm.features.standby.agent.pools.interface import Contents
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.model.standby import PoolFacts
 from meshswarm.model.standby_messages import RetainedData

@@ -1,4 +1,4 @@
-"""Look after a node's volume groups: one coroutine for each, and one for each primary to poll.
+"""Look after a node's volume groups, with one coroutine for each.
 
 *Invariant:* the node acts on a row only after it has saved it. But a row that forbids the start of
 tasks does so at once. A primary saves a group's first standby only after the fence has the lease.
@@ -19,13 +19,14 @@ from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.volumes.standby import CheckStart
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
-from meshswarm.features.standby.agent.copies import ATTEMPTS, Copies
 from meshswarm.features.standby.agent.deputy import Charge
 from meshswarm.features.standby.agent.mirrored.copies import MirrorCopies
 from meshswarm.features.standby.agent.mirrored.mirrors import Mirrors
 from meshswarm.features.standby.agent.mirrored.primaries import MirrorPrimaries
-from meshswarm.features.standby.agent.pool import Pool, Volumes
-from meshswarm.features.standby.agent.primaries import Primaries
+from meshswarm.features.standby.agent.old_pool.conversions import Conversions
+from meshswarm.features.standby.agent.old_pool.groups import OldCopies, OldPrimaries, leave_old_pool
+from meshswarm.features.standby.agent.old_pool.interface import Filler, OldPool
+from meshswarm.features.standby.agent.pools.interface import Volumes
 from meshswarm.features.standby.agent.promises import Datagrams, Promises, binding_of
 from meshswarm.features.standby.agent.saved_rows import SavedRows
 from meshswarm.features.standby.agent.start_checks import StartChecks
@@ -34,15 +35,14 @@ from meshswarm.features.standby.agent.streams.primaries import StreamPrimaries
 from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.formats import codec
 from meshswarm.formats.text_codes import DATA_GONE
-from meshswarm.ids import NodeId
-from meshswarm.mesh.node_links import serve_call, serve_stream
+from meshswarm.mesh.node_links import serve_call
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.node_condition import ConditionKind, NodeCondition
 from meshswarm.model.postgres import FOLLOW
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.standby import LEASE_S, Copying, VolumeGroup
-from meshswarm.model.standby_messages import POLL, SEND, STATUS, CopyStatus
+from meshswarm.model.standby_messages import STATUS, CopyStatus
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import GroupAssignment
 from meshswarm.store.topics.standby import (
@@ -55,8 +55,14 @@ from meshswarm.store.topics.standby import (
 
 log = logging.getLogger(__name__)
 
-POLL_S = 2.0
-"""The time between two snapshots of a volume group that changes."""
+AGAIN_S = 2.0
+"""The pause after the rows could not be saved."""
+
+IDLE_S = 4.0
+"""The time between two looks at a volume group for which no task waits."""
+
+ATTEMPTS = 3
+"""After this many failures in a row, a primary reports even a fault that may pass."""
 
 HURRY_S = 0.2
 """The time between two attempts while tasks wait for a volume group."""
@@ -92,26 +98,26 @@ class _Parts(NamedTuple):
     """The parts that work on one kind of volume group."""
 
     pool: Volumes
-    primaries: MirrorPrimaries | Primaries | StreamPrimaries
-    copies: MirrorCopies | Copies | StreamCopies
+    primaries: MirrorPrimaries | OldPrimaries | StreamPrimaries
+    copies: MirrorCopies | OldCopies | StreamCopies
 
 
 class GroupKeeper:
     """The agent's part for volume groups. `fetch` gets an image onto this node.
 
-    Without `mirrors` or `servers`, the node must not offer to keep mirrored or streamed groups.
+    Without `servers`, the node must not offer to keep streamed groups.
     """
 
     def __init__(
         self,
         agent: Agent,
-        pool: Pool,
+        mirrors: Mirrors,
+        pool: OldPool,
+        filler: Filler,
         datagrams: Datagrams | None,
         fetch: Fetch | None = None,
         *,
-        is_supervised: bool = False,
         servers: Servers | None = None,
-        mirrors: Mirrors | None = None,
         check_start: CheckStart | None = None,
     ) -> None:
         me, host = agent.identity.node_id, agent.host
@@ -135,31 +141,25 @@ class GroupKeeper:
         incarnation = agent.identity.incarnation
         self._promises = Promises(me, incarnation, self.rows, host.boot_ms, datagrams)
         self._promises.renewed_ms |= self._files.renewals(self._saved)
-        self._promises.is_supervised = is_supervised
         self._promises.is_vital = lambda: bool(self._latest) and agent.session.is_vital()
-        self._owner = Primaries(me, pool, self.rows, host.wall_ms)
-        self._copies = Copies(me, pool, agent.reach, self._promises, host.boot_ms)
-        self._copies.unfit = self._why_unfit
-        if agent.traffic is not None:
-            self._copies.hears_host = agent.traffic.hears
-        serve_call(agent.endpoint, POLL, self._owner.answer_poll)
-        serve_stream(agent.endpoint, SEND, self._owner.send)
         serve_call(agent.endpoint, STATUS, self._tell_status)
         agent.symptoms.sources.append(self._condition)
-        self._parts = {Copying.UNCONVERTED: _Parts(pool, self._owner, self._copies)}
-        self._mirrored: MirrorPrimaries | None = None
+        self._mirrored = MirrorPrimaries(me, mirrors, self.rows, host.boot_ms, self._propose)
+        self._mirrored.is_cut_off = agent.traffic.is_cut_off if agent.traffic else None
+        mirrors.on_change = partial(self._note_mirror, mirrors)
+        copies = MirrorCopies(me, mirrors, self._promises, host.boot_ms, self._why_unfit)
+        self._parts = {
+            Copying.MIRROR: _Parts(mirrors, self._mirrored, copies),
+            Copying.UNCONVERTED: _Parts(
+                pool, OldPrimaries(me, pool, mirrors), OldCopies(me, pool, mirrors, self._promises)
+            ),
+        }
         if servers is not None:
             self._parts[Copying.STREAM] = self._for_streams(servers)
-        if mirrors is not None:
-            self._parts[Copying.MIRROR] = self._for_mirrors(mirrors)
-
-    def _for_mirrors(self, mirrors: Mirrors) -> _Parts:
-        agent, me, boot_ms = self._agent, self._me, self._boot_ms
-        primaries = self._mirrored = MirrorPrimaries(me, mirrors, self.rows, boot_ms, self._propose)
-        primaries.is_cut_off = agent.traffic.is_cut_off if agent.traffic else None
-        mirrors.on_change = partial(self._note_mirror, mirrors)
-        copies = MirrorCopies(me, mirrors, self._promises, boot_ms, self._why_unfit)
-        return _Parts(mirrors, primaries, copies)
+        self._conversions = Conversions(
+            me, pool, filler, mirrors, self.rows, host.boot_ms, self._propose
+        )
+        self._leave_old_pool = partial(leave_old_pool, me, pool, mirrors)
 
     def _note_mirror(self, mirrors: Mirrors, group_id: str) -> None:
         if (renewals := self._agent.supervisor.renewals) is not None:
@@ -220,7 +220,7 @@ class GroupKeeper:
     def is_given_up(self, group_id: str) -> bool:
         """Return whether the group's tasks must be cut off, so that no lease is renewed."""
         row = self._latest.get(group_id)
-        is_stale = self._mirrored is not None and self._mirrored.has_stale_tasks(group_id)
+        is_stale = self._mirrored.has_stale_tasks(group_id)
         return is_stale or (row is not None and row.is_seized)
 
     def has_any(self) -> bool:
@@ -255,7 +255,6 @@ class GroupKeeper:
         ending: dict[asyncio.Task[None], str] = {}
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_asking(), name="promises")
-            group.create_task(self._keep_telling_lags(), name="lags of copies")
             group.create_task(self._keep_images(), name="images of standbys")
             group.create_task(self._keep_giving_up(), name="seized volume groups")
             if self._latest or self._starts.groups:
@@ -284,7 +283,9 @@ class GroupKeeper:
         wanted: dict[Key, tuple[object, Work]] = {}
         for group_id, row in sorted(self._saved.items()):
             is_standby = row.standby(self._me) is not None
-            phase = row.revision, is_standby, is_standby and row.is_lost, self._me in row.dropped
+            converted = row.conversion.began_ms if row.conversion else None
+            is_dropped = self._me in row.dropped
+            phase = row.revision, is_standby, is_standby and row.is_lost, is_dropped, converted
             wanted["volume group", group_id] = phase, partial(self._care_for, group_id)
             _, primaries, copies = self._parts[row.copying]
             if isinstance(primaries, MirrorPrimaries):
@@ -294,12 +295,8 @@ class GroupKeeper:
             elif isinstance(copies, StreamCopies) and is_standby and not row.is_lost:
                 nudge = self._nudges[group_id].set
                 wanted["server", group_id] = phase, partial(copies.keep_following, group_id, nudge)
-            elif is_standby and not row.is_lost:
-                # A poll from before a planned takeover may hang, and must not delay it.
-                hurried = tuple(
-                    polled.id for polled in self._polled(row.primary) if polled.takeover
-                )
-                wanted["polls", row.primary] = hurried, partial(self._keep_polling, row.primary)
+            elif converted is not None and row.primary == self._me:
+                wanted["conversion", group_id] = phase, partial(self._conversions.convert, group_id)
         for group_id, group in sorted(self._starts.groups.items()):
             checked = group.specs, group.row.volumes
             wanted["start check", group_id] = checked, partial(self._starts.keep_checking, group)
@@ -318,7 +315,7 @@ class GroupKeeper:
     def _nudge(self, group_id: str) -> None:
         if (row := self._saved.get(group_id)) is not None:
             self._nudges[group_id].set()
-            if row.mirror is not None and self._mirrored is not None:
+            if row.mirror is not None:
                 self._mirrored.nudge(group_id)
 
     # --- one group --------------------------------------------------------------------------------
@@ -342,10 +339,12 @@ class GroupKeeper:
             is_prepared = group_id in self._parts[row.copying].primaries.prepared and row.is_ready
             is_urgent = row.takeover is not None or (row.primary == self._me and not is_prepared)
             is_urgent &= (standby := row.standby(self._me)) is None or standby.offer is None
-            await wait_at_most(HURRY_S if is_urgent and failures < 50 else POLL_S * 2, nudge.wait())
+            await wait_at_most(HURRY_S if is_urgent and failures < 50 else IDLE_S, nudge.wait())
 
     async def _work(self, row: VolumeGroup) -> GroupReport | None:
         _, primaries, copies = self._parts[row.copying]
+        if row.mirror is not None and row.mirror.converted_epoch:
+            await self._leave_old_pool(row)
         if self._me in row.dropped or row.primary != self._me:
             primaries.forget(row.id)
         if row.standby(self._me) is not None:
@@ -385,30 +384,6 @@ class GroupKeeper:
             log.info("group=%s cannot report: %s", report.id, error.message)
 
     # --- all groups -------------------------------------------------------------------------------
-
-    def _polled(self, primary: NodeId) -> list[VolumeGroup]:
-        rows = (row for _, row in sorted(self._saved.items()) if row.primary == primary)
-        rows = (row for row in rows if row.copying is Copying.UNCONVERTED)
-        return [row for row in rows if row.standby(self._me) is not None and not row.is_lost]
-
-    async def _keep_polling(self, primary: NodeId) -> None:
-        loop = asyncio.get_running_loop()
-        while True:
-            began_s, rows = loop.time(), self._polled(primary)
-            try:
-                await self._copies.poll(primary, rows)
-            except MeshswarmError as error:  # the copies fall behind, which is an alert
-                log.debug("cannot poll node %s: %s", primary, error.message)
-            for row in rows:
-                self._nudges[row.id].set()
-            pause_s = HURRY_S if any(row.takeover for row in rows) else POLL_S
-            await asyncio.sleep(max(HURRY_S, began_s + pause_s - loop.time()))
-
-    async def _keep_telling_lags(self) -> None:
-        while True:
-            await asyncio.sleep(POLL_S)
-            for report in filter(None, map(self._copies.overdue, self._saved.values())):
-                await self._propose(report)
 
     async def _keep_asking(self) -> None:
         while True:
@@ -473,13 +448,13 @@ class GroupKeeper:
                 await self._disk.finish(self._files.save, rows)
             except OSError as error:
                 log.warning("cannot save the volume groups: %s", error)
-                await asyncio.sleep(POLL_S)
+                await asyncio.sleep(AGAIN_S)
             else:
                 self._saved = rows
         alone = (decide.without_standby(groups, self._me) for groups in (self._saved, self._latest))
         self._unlimited = set.intersection(*alone)
         if self._latest != self._saved:
-            asyncio.get_running_loop().call_later(POLL_S, self._news.set)
+            asyncio.get_running_loop().call_later(AGAIN_S, self._news.set)
 
     async def _with_leases(self, rows: dict[str, VolumeGroup]) -> dict[str, VolumeGroup]:
         """Limit the leases of the groups that get their first standby, and return the rows to save.

@@ -49,8 +49,6 @@ class Question:
     """When the primary asked, by its boot clock."""
     epochs: Mapping[str, int]
     is_answer: bool = False
-    is_supervised: bool = False
-    """Whether the primary's host starts a new node if this one freezes or dies."""
     is_deputy: bool = False
     """Whether the primary's node was stopped, and has left its tasks to `deputy`."""
 
@@ -80,12 +78,10 @@ class Promises:
         self._started_ms = boot_ms()
         self._heard_ms: dict[str, int] = {}
         self._promised_ms: dict[str, int] = {}
-        self.is_supervised = self.is_deputy = False
+        self.is_deputy = False
         """What this node says of itself in each `Question`."""
         self.is_vital: Callable[[], bool] = lambda: False
         """Returns whether the cluster can decide no takeover without this node's vote."""
-        self.supervised: set[NodeId] = set()
-        """The primaries whose last question had `is_supervised` set."""
         if datagrams is not None:
             datagrams.on_message = self._receive
 
@@ -111,7 +107,6 @@ class Promises:
                     incarnation=self._incarnation,
                     asked_ms=now_ms,
                     epochs=some,
-                    is_supervised=self.is_supervised,
                     is_deputy=self.is_deputy,
                 )
                 self._send(node_id, question)
@@ -150,7 +145,6 @@ class Promises:
 
     def _promise(self, primary: NodeId, question: Question, rows: list[VolumeGroup]) -> None:
         epochs = {row.id: row.epoch for row in rows if self._may_promise(row, question)}
-        (self.supervised.add if question.is_supervised else self.supervised.discard)(primary)
         for group_id in epochs:
             self.heard(group_id)
             self._promised_ms[group_id] = self._heard_ms[group_id]

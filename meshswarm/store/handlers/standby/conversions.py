@@ -46,23 +46,25 @@ def report(transaction: Transaction, command: ReportConversion) -> Effects:
     ):
         raise Conflict(f"this report on {row.title} is outdated")
     if command.failure:
-        return put_group(transaction, _given_up(view, row, command.failure))
+        row = evolve(_with_tasks(row), conversion=None, failed_ms=view.clock_ms)
+        return put_group(transaction, evolve(row, failure=command.failure[:MAX_MESSAGE]))
     names = {snapshot.name for snapshot in row.kept}
     known = {**command.positions, **conversion.positions}
     conversion = evolve(
         conversion,
         positions={name: known[name] for name in sorted(names & known.keys())},
-        is_copied=conversion.is_copied or command.is_copied,
+        is_copied=command.is_copied,
     )
     if command.takeover:
         return put_group(transaction, _mirrored(view, row, conversion, command.takeover))
+    row = row if command.is_copied else _with_tasks(row)
     return put_group(transaction, evolve(row, conversion=conversion))
 
 
-def _given_up(view: View, row: VolumeGroup, failure: str) -> VolumeGroup:
-    if row.takeover is not None and row.takeover.kind is TakeoverKind.CONVERSION:
-        row = evolve(row, takeover=None)
-    return evolve(row, conversion=None, failure=failure[:MAX_MESSAGE], failed_ms=view.clock_ms)
+def _with_tasks(row: VolumeGroup) -> VolumeGroup:
+    """Return the row whose tasks do not wait for the conversion."""
+    is_stopping = row.takeover is not None and row.takeover.kind is TakeoverKind.CONVERSION
+    return evolve(row, takeover=None) if is_stopping else row
 
 
 def _mirrored(view: View, row: VolumeGroup, conversion: Conversion, number: int) -> VolumeGroup:

@@ -10,7 +10,7 @@ from attrs import define, evolve
 
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.features.standby.agent.mirrored.mirrors import Mirrors, retain_stranded, roles_of
-from meshswarm.features.standby.agent.primaries import AHEAD
+from meshswarm.features.standby.agent.pools.set_up import AHEAD
 from meshswarm.features.standby.agent.promises import Promises
 from meshswarm.features.standby.mirror.interface import MirrorStatus
 from meshswarm.ids import NodeId
@@ -88,6 +88,8 @@ class MirrorCopies:
         if epoch > row.epoch:
             raise Conflict(AHEAD)
         await mirrors.unmount(row.id)
+        if 0 < epoch < row.mirror.converted_epoch:  # a conversion on this node has never ended
+            await mirrors.close(row.id, deletes=True)
         is_given_up = row.is_ended and row.primary == self._me and row.spare_epoch != row.epoch
         if epoch and (epoch <= row.mirror.lossy_epoch or is_given_up):
             await mirrors.retain_image(row.id, epoch)

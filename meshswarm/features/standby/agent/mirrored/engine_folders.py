@@ -13,8 +13,8 @@ from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.volumes import folders, mountpoints
 from meshswarm.agent.volumes.mountpoints import Guard
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.standby.agent.btrfs.live_volumes import PoolEngine
 from meshswarm.features.standby.agent.mirror.messages import live_folder
+from meshswarm.features.standby.agent.pools.live_volumes import PoolEngine
 
 log = logging.getLogger(__name__)
 

@@ -9,10 +9,10 @@ from pathlib import Path
 from meshswarm.agent.files.files_dir import file_system_of
 from meshswarm.agent.network.programs import find
 from meshswarm.agent.settings import AgentSettings
-from meshswarm.features.standby.agent.btrfs import system
 from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.mirror.client import Mounted
 from meshswarm.features.standby.agent.mirror.messages import PoolLimits
+from meshswarm.features.standby.agent.pools import system
 from meshswarm.formats.linux_calls import call
 
 MIB, GIB, TIB = 1 << 20, 1 << 30, 1 << 40

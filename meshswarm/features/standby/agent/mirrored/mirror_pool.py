@@ -19,11 +19,6 @@ from attrs import evolve
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
-from meshswarm.features.standby.agent.btrfs.btrfs_pool import LOW_S
-from meshswarm.features.standby.agent.btrfs.live_volumes import LIVE_FOLDERS, Require
-from meshswarm.features.standby.agent.btrfs.retained import LABEL_FILE, id_of_snapshot, retained_of
-from meshswarm.features.standby.agent.btrfs.system import HANGING, HANGS_S, UNREADABLE, PoolHealth
-from meshswarm.features.standby.agent.group_volumes import GroupVolumes
 from meshswarm.features.standby.agent.mirror.client import MirrorClient
 from meshswarm.features.standby.agent.mirror.messages import (
     CLONES,
@@ -35,6 +30,16 @@ from meshswarm.features.standby.agent.mirror.messages import (
 from meshswarm.features.standby.agent.mirrored import host
 from meshswarm.features.standby.agent.mirrored.engine_folders import EngineFolders
 from meshswarm.features.standby.agent.mirrored.session import MirrorSession
+from meshswarm.features.standby.agent.pools.group_volumes import GroupVolumes
+from meshswarm.features.standby.agent.pools.health import (
+    HANGING,
+    HANGS_S,
+    LOW_S,
+    UNREADABLE,
+    PoolHealth,
+)
+from meshswarm.features.standby.agent.pools.live_volumes import LIVE_FOLDERS, Require
+from meshswarm.features.standby.agent.pools.retained import LABEL_FILE, id_of_snapshot, retained_of
 from meshswarm.features.standby.mirror.frames import image_name, snapshots_in
 from meshswarm.features.standby.mirror.interface import IMAGE, MirrorRole, MirrorStatus, Roles
 from meshswarm.formats.durable_file import replace_file
@@ -255,7 +260,8 @@ class MirrorPool(GroupVolumes):
             raise Unavailable("its volumes are not mounted")
         await self.mount(group_id)
 
-    async def _require_space(self, what: str, more_bytes: int) -> None:
+    async def require_space(self, what: str, more_bytes: int) -> None:
+        """Raise unless the bytes fit. Some space is kept for the tasks that write to this pool."""
         async with self._process() as client:
             free_bytes = (await client.report()).free_bytes
         if free_bytes - more_bytes < self._low_bytes // 2:
@@ -270,6 +276,12 @@ class MirrorPool(GroupVolumes):
                 await self._do(partial((mounted.folder / name).mkdir, exist_ok=True))
         self._folders.admit(group_id)
         await self.look(group_id)
+
+    async def mount_apart(self, group_id: str) -> Path:
+        """Mount the primary's image for this node alone, and return its folder."""
+        async with self._process() as client:
+            await host.expose(mounted := await client.mount(group_id), (os.getpid(),))
+        return mounted.folder
 
     async def attach(self, group_id: str, volume: str, *, adopts: bool, must_exist: bool) -> None:
         """Let the engine's volume show its folder of the live data, also without a container."""
@@ -381,6 +393,12 @@ class MirrorPool(GroupVolumes):
         async with self._process() as client:
             if not any(name.startswith(head) for name in await client.clones()):
                 await client.add_clone(group_id, IMAGE, f"{head}{time.time_ns() // 1_000_000}")
+
+    async def retain_as(self, group_id: str, name: str) -> None:
+        """Create retained data of this name from the mounted image, unless it exists."""
+        async with self._process() as client:
+            await client.add_clone(group_id, IMAGE, name)
+            await self._show_clone(name)
 
     async def retain_snapshot(self, group_id: str, snapshot: KeptSnapshot) -> None:
         """Create retained data from a snapshot, unless that was done before."""

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection
 from typing import Protocol
 
 from meshswarm.features.standby.agent.mirror.messages import GroupReport
-from meshswarm.features.standby.agent.pool import Volumes
+from meshswarm.features.standby.agent.pools.interface import Volumes
 from meshswarm.features.standby.mirror.interface import Roles
 from meshswarm.model.standby import KeptSnapshot, VolumeGroup
 from meshswarm.model.standby_messages import RetainedData

@@ -15,7 +15,7 @@ from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.mirror.messages import GroupReport, VolumeState
 from meshswarm.features.standby.agent.mirrored.mirrors import Mirrors, retain_stranded, roles_of
-from meshswarm.features.standby.agent.primaries import AHEAD, data_gone, place_volumes
+from meshswarm.features.standby.agent.pools.set_up import AHEAD, data_gone, place_volumes
 from meshswarm.features.standby.mirror.interface import MirrorStatus
 from meshswarm.ids import NodeId
 from meshswarm.model.standby import (

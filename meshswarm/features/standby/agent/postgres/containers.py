@@ -16,7 +16,7 @@ from meshswarm.agent.runtimes.docker.containers import spec as container_spec
 from meshswarm.agent.runtimes.docker.engine.calls import Json
 from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 from meshswarm.errors import Conflict, Unavailable
-from meshswarm.features.standby.agent.btrfs.live_volumes import PoolEngine
+from meshswarm.features.standby.agent.pools.live_volumes import PoolEngine
 from meshswarm.formats.durable_file import replace_file, sync_folder
 from meshswarm.formats.wording import plain_line
 from meshswarm.model import oom_scores

@@ -18,9 +18,9 @@ from attrs import frozen
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict
-from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.live_volumes import LiveVolume
-from meshswarm.features.standby.agent.btrfs.system import PoolHealth
+from meshswarm.features.standby.agent.pools import system
+from meshswarm.features.standby.agent.pools.health import PoolHealth
+from meshswarm.features.standby.agent.pools.live_volumes import LiveVolume
 from meshswarm.features.standby.agent.postgres.containers import Containers
 from meshswarm.features.standby.agent.postgres.data_folder import DataFolder
 from meshswarm.formats import codec

@@ -16,14 +16,14 @@ from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.volumes.data import translated
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
-from meshswarm.features.standby.agent.btrfs.retained import retained_of
-from meshswarm.features.standby.agent.btrfs.wiring import as_failure, labels_of
-from meshswarm.features.standby.agent.pool import Contents, LivePool
+from meshswarm.features.standby.agent.pools.interface import Contents, LivePool
+from meshswarm.features.standby.agent.pools.retained import retained_of
 from meshswarm.features.standby.agent.postgres.containers import Containers
 from meshswarm.features.standby.agent.postgres.examination import examine
 from meshswarm.features.standby.agent.postgres.folders import Folders, GroupFolder
 from meshswarm.features.standby.agent.postgres.follower import CopyServer
 from meshswarm.features.standby.agent.postgres.primary import TaskServer
+from meshswarm.features.standby.agent.wiring import as_failure, labels_of
 from meshswarm.features.standby.launch import launch_of
 from meshswarm.formats import codec
 from meshswarm.mesh.node_links import serve_call

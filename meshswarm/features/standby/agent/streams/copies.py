@@ -6,25 +6,28 @@ stopped, that no commit waits for it. Without a server, the copy cannot become s
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 
 from attrs import define, evolve
 
 from meshswarm.errors import Conflict, Corrupt, MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
-from meshswarm.features.standby.agent.copies import ATTEMPTS, Reach
-from meshswarm.features.standby.agent.primaries import AHEAD
+from meshswarm.features.standby.agent.pools.set_up import AHEAD
 from meshswarm.features.standby.agent.promises import Promises
 from meshswarm.features.standby.agent.streams.servers import Servers, copy_name
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
+from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.postgres import FOLLOW, Ask, Source
 from meshswarm.model.standby import CopyState, TakeoverKind, VolumeGroup
 from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.store.topics.standby import ReportStandby
 
 log = logging.getLogger(__name__)
+
+ATTEMPTS = 3
+"""After this many failures in a row, a standby reports the reason."""
 
 ASK_S, ANSWER_S = 1.0, 3.0
 """The time between two questions to the primary, and how long an answer may take."""
@@ -56,7 +59,7 @@ class StreamCopies:
         me: NodeId,
         servers: Servers,
         rows: Callable[[], Mapping[str, VolumeGroup]],
-        reach: Reach,
+        reach: Callable[[NodeId], Awaitable[NodeLink]],
         promises: Promises,
         unfit: Callable[[], str],
     ) -> None:

@@ -8,7 +8,7 @@ from attrs import Factory, define, evolve
 
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.features.standby import synchrony
-from meshswarm.features.standby.agent.primaries import set_up
+from meshswarm.features.standby.agent.pools.set_up import set_up
 from meshswarm.features.standby.agent.streams.servers import Primary, Servers, copy_name
 from meshswarm.features.standby.synchrony import Name, Settle, Sight, Waiting, link_name
 from meshswarm.formats import codec

@@ -5,7 +5,7 @@ All errors are `MeshswarmError`s. A call may be cancelled, and the process kille
 
 from typing import Protocol
 
-from meshswarm.features.standby.agent.pool import LivePool
+from meshswarm.features.standby.agent.pools.interface import LivePool
 from meshswarm.features.standby.synchrony import Sight, Waiting
 from meshswarm.model.postgres import Mark, Source
 from meshswarm.model.standby import VolumeGroup, snapshot_name

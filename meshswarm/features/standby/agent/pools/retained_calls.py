@@ -8,12 +8,12 @@ from typing import Protocol
 
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Invalid, NotFound
-from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
-from meshswarm.features.standby.agent.btrfs.retained import retained_in, snapshot_sizes
-from meshswarm.features.standby.agent.btrfs.system import PoolHealth
-from meshswarm.features.standby.agent.group_volumes import names_in
 from meshswarm.features.standby.agent.mirrored.mirror_pool import OPENED, MirrorPool
+from meshswarm.features.standby.agent.old_pool.btrfs_pool import BtrfsPool
+from meshswarm.features.standby.agent.pools import system
+from meshswarm.features.standby.agent.pools.group_volumes import names_in
+from meshswarm.features.standby.agent.pools.health import PoolHealth
+from meshswarm.features.standby.agent.pools.retained import retained_in, snapshot_sizes
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call, serve_stream

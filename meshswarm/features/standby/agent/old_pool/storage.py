@@ -1,4 +1,4 @@
-"""Provide the file system of a pool: a folder on the host's btrfs, a device, or a file that grows.
+"""Mount an old pool: a folder on the host's btrfs, a device, or a file that grows.
 
 The node may have a mount namespace of its own. So it mounts the pool in that of the engine, where
 the mount outlives the node, and then in its own unless the mount has propagated there.
@@ -11,35 +11,25 @@ import logging
 import os
 import shutil
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 
 from meshswarm.agent.files.files_dir import file_system_of
 from meshswarm.agent.network.programs import find
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
-from meshswarm.errors import Conflict
-from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.formats.durable_file import sync_folder
+from meshswarm.features.standby.agent.old_pool import btrfs
+from meshswarm.features.standby.agent.pools import system
 from meshswarm.formats.wording import size
 
 log = logging.getLogger(__name__)
 
 MIB, GIB = 1 << 20, 1 << 30
 
-SMALLEST_BYTES = 256 * MIB
-
 LEAST_METADATA_BYTES = 8 * MIB
 """A pool with less space for metadata counts as full."""
 
 COMPACT_S = 20.0
 """The time between two looks at whether a pool must be compacted."""
-
-PACKAGES = {
-    "btrfs": "btrfs-progs",
-    "mkfs.btrfs": "btrfs-progs",
-    "nft": "nftables",
-    "losetup": "mount",
-    **dict.fromkeys(("blkid", "nsenter", "setpriv"), "util-linux"),
-}
 
 OPTIONS = "noatime,nodiscard"
 """Reading must not count as a change, and a discard would punch holes into the pool's file."""
@@ -48,14 +38,6 @@ OPTIONS = "noatime,nodiscard"
 def headroom(total_bytes: int) -> int:
     """Return how many bytes of a file btrfs must have left to allocate. It takes 1 GiB at once."""
     return min(GIB + total_bytes // 10, 8 * GIB)
-
-
-def lack_for_folders() -> str:
-    """Return why this host cannot keep streamed groups, which need no btrfs; "" if it can."""
-    if os.geteuid() != 0:
-        return "the node does not run as root"
-    missing = [PACKAGES[program] for program in ("nft", "setpriv") if not find(program)]
-    return f"a program is missing: install {' and '.join(missing)}" if missing else ""
 
 
 class Storage:
@@ -70,53 +52,24 @@ class Storage:
         self._settings, self._engine_pid = settings, engine_pid
         self._folder = Path(settings.volume_pool_dir, f"{me.cluster_id}-{me.node_id}")
         self.root, self._file = self._folder / "pool", self._folder / "pool.img"
-        self._new = self._file.with_suffix(".new")
-        self._no_space = (
-            f"the disk of {settings.volume_pool_dir} has no space for a volume pool: free some "
-            "there, or set volume_pool_dir or volume_pool_device"
-        )
         self._device, self._label = settings.volume_pool_device, f"meshswarm-{me.node_id}"
         self.is_on_device = False
         """Whether the device is known to have this node's pool."""
-        self._is_blank = False
         self.free_bytes = self.low_bytes = 0
         """The free space when last measured, with possible growth; and the amount that is low."""
-        self.used_bytes, self.is_read_only = 0, False
+        self.is_read_only = False
         self._sparse_percent = 0
         """A chunk of data that is less full must be given up for metadata; 0 if none must."""
 
     async def obstacle(self) -> str:
-        """Return why this host cannot have a pool, and what helps; "" if it can."""
-        if lack := await asyncio.to_thread(self._lack):
-            return lack
+        """Return why this host cannot use an old pool, and what helps; "" if it can."""
         try:
-            if self._device and not (self._is_blank or self.is_on_device):
-                await self._check_device()
-        except (Conflict, OSError) as error:
+            if not await self.exists():
+                return "it has no pool of release 0.6, and this release creates none"
+        except OSError as error:
             return str(error)
-        return ""
-
-    def _lack(self) -> str:
-        if os.geteuid() != 0:
-            return "the node does not run as root"
-        if not _kernel_has_btrfs():  # first, since no package helps then
-            return "the kernel lacks btrfs: install a kernel that has it, or run `modprobe btrfs`"
-        if missing := sorted(
-            {package for program, package in PACKAGES.items() if not find(program)}
-        ):
-            return f"a program is missing: install {' and '.join(missing)}"
-        if self._source() != str(self._file):
-            return ""
-        if not Path("/dev/loop-control").exists():
-            return "the kernel has no loop devices: run `modprobe loop`, or set volume_pool_device"
-        if self._file.exists():
-            return ""
-        if not self._can_reserve():
-            return (
-                f"{self._settings.volume_pool_dir} is on ZFS, which cannot reserve space for a "
-                "volume pool's file: create a zvol, and set volume_pool_device to it"
-            )
-        return "" if self._new.exists() or self._growth(0) >= SMALLEST_BYTES else self._no_space
+        has_program = await asyncio.to_thread(find, "btrfs")
+        return "" if has_program else "a program is missing: install btrfs-progs"
 
     def _can_reserve(self) -> bool:
         """Return whether the file can have its blocks in advance. ZFS leaves it sparse instead."""
@@ -132,39 +85,23 @@ class Storage:
             return ""
         return self._device or ("" if is_on_btrfs else str(self._file))
 
-    async def _check_device(self) -> None:
-        """Find out whether the device is blank or has this node's pool. Refuse anything else."""
-        is_zero = await asyncio.to_thread(_begins_with_zeros, self._device)
-        try:
-            probe = ("--probe", "-o", "export", *("-sTYPE", "-sLABEL", "-sPTTYPE"), self._device)
-            found = set((await system.run("blkid", *probe)).split())
-        except ChildProcessError:  # it has found no signature
-            found = set()
-        self.is_on_device = {"TYPE=btrfs", f"LABEL={self._label}"} <= found
-        self._is_blank = is_zero and not any("TYPE=" in word for word in found)
-        if not (self.is_on_device or self._is_blank):
-            raise Conflict(
-                f"the volume_pool_device {self._device} is not blank, so it is left alone: name "
-                "another one, or erase it with `wipefs --all` and fill its first MiB with zeros"
-            )
-
     async def exists(self) -> bool:
-        """Return whether the pool was created."""
+        """Return whether the host has the pool."""
         if await asyncio.to_thread(lambda: self._file.exists() or (self.root / "sets").exists()):
+            self.is_on_device |= self._device != "" and self._source() == self._device
             return True
-        if self._device and not (self._is_blank or self.is_on_device):
-            await self._check_device()
+        if self._device and not self.is_on_device:
+            with suppress(ChildProcessError):  # it has found no signature
+                probe = ("--probe", "-o", "export", "-sTYPE", "-sLABEL", self._device)
+                found = set((await system.run("blkid", *probe)).split())
+                self.is_on_device = {"TYPE=btrfs", f"LABEL={self._label}"} <= found
         return self.is_on_device
 
     async def open(self) -> None:
-        """Create the pool if it does not exist, and mount it wherever it is not mounted."""
+        """Mount the pool, which must exist, wherever it is not mounted."""
         await asyncio.to_thread(self.root.mkdir, 0o700, parents=True, exist_ok=True)
         self._folder.chmod(0o700)
         if source := await asyncio.to_thread(self._source):
-            if source == self._device:
-                await self._format_device()
-            elif not self._file.exists():
-                await self._create_file()
             for pid in (await self._engine_pid(), os.getpid()):
                 if not await self._is_mounted(pid):
                     await self._mount(source, pid)
@@ -174,26 +111,6 @@ class Storage:
     async def _is_mounted(self, pid: int) -> bool:
         inner = Path(f"/proc/{pid}/root{self.root.resolve()}")
         return await asyncio.to_thread(lambda: inner.stat().st_dev != inner.parent.stat().st_dev)
-
-    async def _format_device(self) -> None:
-        if not self.is_on_device:
-            await self._check_device()
-        if self._is_blank:
-            log.info("formatting the volume pool device=%s", self._device)
-            self._is_blank = False
-            await system.run("mkfs.btrfs", "--quiet", "--label", self._label, self._device)
-            self.is_on_device = True
-
-    async def _create_file(self) -> None:
-        new = self._new
-        await asyncio.to_thread(new.unlink, missing_ok=True)
-        total = min(2 * headroom(0), await asyncio.to_thread(self._growth, 0))
-        if total < SMALLEST_BYTES:
-            raise Conflict(self._no_space)
-        await asyncio.to_thread(_allocate, new, total)
-        await system.run("mkfs.btrfs", "--quiet", "--nodiscard", "--label", self._label, new)
-        await asyncio.to_thread(new.rename, self._file)
-        await asyncio.to_thread(sync_folder, self._folder)
 
     async def _mount(self, source: str, pid: int) -> None:
         mount = ("--target", pid, "--mount", "mount", "-n", "-t", "btrfs", "-o", OPTIONS)
@@ -236,12 +153,11 @@ class Storage:
     def _measure(self, more_bytes: int) -> int:
         """Return the size that the file must get; 0 if it stays as it is."""
         disk, growth, wanted = shutil.disk_usage(self.root), 0, 0
-        self.used_bytes = disk.used
         self.is_read_only = system.is_read_only(self.root)
         if self.is_read_only:
             return 0
         if self._file.exists():
-            file, (allocated, total) = self._file.stat(), system.allocation(self.root)
+            file, (allocated, total) = self._file.stat(), btrfs.allocation(self.root)
             growth = self._growth(file.st_size)
             # Unlike the free space, the allocated chunks include writes that are still cached.
             lacking = allocated + more_bytes + headroom(total) - total
@@ -251,7 +167,7 @@ class Storage:
                 wanted = file.st_size
             elif 512 * file.st_blocks < file.st_size <= 512 * file.st_blocks + growth:
                 self._fill_holes(file.st_size)
-        self.free_bytes = system.free_bytes(self.root) + growth
+        self.free_bytes = btrfs.free_bytes(self.root) + growth
         self.low_bytes = min((disk.total + growth) // 10, 2 * GIB)
         if os.path.ismount(self.root):  # the host's own btrfs is left to its administrator
             self._measure_metadata(growth)
@@ -263,12 +179,12 @@ class Storage:
         btrfs takes a chunk back only once it is empty. Until then, writes can fail although `df`
         shows much free space.
         """
-        self._sparse_percent, (allocated, total) = 0, system.allocation(self.root)
+        self._sparse_percent, (allocated, total) = 0, btrfs.allocation(self.root)
         chunk_bytes, unallocated = min(GIB, total // 10), total - allocated + growth
         if unallocated >= chunk_bytes // 2:
             return
-        free, whole = system.metadata_chunks(self.root)
-        data_free, data_whole = system.data_chunks(self.root)
+        free, whole = btrfs.metadata_chunks(self.root)
+        data_free, data_whole = btrfs.data_chunks(self.root)
         if free + unallocated // 2 < LEAST_METADATA_BYTES:  # metadata is stored twice
             self.free_bytes = 0
         is_short = free < LEAST_METADATA_BYTES + min(GIB, whole // 4)
@@ -310,18 +226,7 @@ class Storage:
             await asyncio.to_thread(folder.rmdir)
 
 
-def _kernel_has_btrfs() -> bool:
-    return Path("/dev/btrfs-control").exists() or "btrfs" in Path("/proc/filesystems").read_text()
-
-
-def _begins_with_zeros(device: str) -> bool:
-    if not Path(device).is_block_device():
-        raise Conflict(f"the volume_pool_device {device} is not a block device")
-    with Path(device).open("rb") as file:
-        return file.read(MIB) == bytes(MIB)
-
-
 def _allocate(path: Path, total_bytes: int) -> None:
-    with open(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), "r+b") as file:
+    with path.open("r+b") as file:
         os.posix_fallocate(file.fileno(), 0, total_bytes)
         os.fsync(file.fileno())

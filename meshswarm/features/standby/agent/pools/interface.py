@@ -1,7 +1,6 @@
-"""Define `Pool`: the storage of volume groups on one node. The simulator replaces it."""
+"""Define the duties that all kinds of volume pool share. The simulator replaces the pools."""
 
-from collections.abc import AsyncIterable, AsyncIterator, Collection, Mapping
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Collection
 from typing import Protocol
 
 from attrs import frozen
@@ -76,27 +75,3 @@ class LivePool(Volumes, Protocol):
 
     async def delete(self, group_id: str, snapshots: Collection[str]) -> None:
         """Delete these snapshots."""
-
-
-class Pool(LivePool, Protocol):
-    """A pool that also takes snapshots, and sends them to other nodes."""
-
-    async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
-        """Return the groups whose live data may differ from the snapshot that is given for each."""
-
-    async def snapshot(self, group_id: str, name: str) -> None:
-        """Take a snapshot of the live data, with all writes that were made before the call."""
-
-    async def retain(self, group_id: str, name: str, label: str) -> None:
-        """Create retained data from a kept snapshot, unless that was done before."""
-
-    def sending(
-        self, group_id: str, name: str, parent: str | None
-    ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Yield the pieces of a snapshot's difference to `parent`; they end with an error unless
-        they are all."""
-
-    async def receive(
-        self, group_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
-    ) -> None:
-        """Create a snapshot from the pieces of `sending`. It appears only if it is complete."""

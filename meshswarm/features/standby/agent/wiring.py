@@ -13,13 +13,14 @@ from meshswarm.agent.disk_space import UseSurvey
 from meshswarm.agent.runtimes.docker.runtime import DockerRuntime
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.errors import MeshswarmError, Unavailable
-from meshswarm.features.standby.agent.btrfs.btrfs_pool import BtrfsPool
-from meshswarm.features.standby.agent.btrfs.retained_calls import RetainedCalls, RetainingPool
-from meshswarm.features.standby.agent.btrfs.system import FULL, use_of
 from meshswarm.features.standby.agent.mirrored.mirror_pool import MirrorPool
+from meshswarm.features.standby.agent.old_pool.btrfs_pool import BtrfsPool
+from meshswarm.features.standby.agent.pools.health import FULL, use_of
+from meshswarm.features.standby.agent.pools.retained_calls import RetainedCalls, RetainingPool
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
+from meshswarm.model.standby import PoolFacts
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
 from meshswarm.store.lookups.volumes import name_for, slot_of
@@ -49,11 +50,12 @@ def add_pools(agent: Agent, keys: KeyPair, *others: RetainingPool) -> tuple[Btrf
     use = UseSurvey(is_low, measure, on_facts)
 
     async def described(description: NodeDescription) -> NodeDescription:
-        facts = await pool.look()
-        facts = evolve(
-            facts,
-            low_space=facts.low_space or mirrors.facts.low_space,
-            mirror_obstacle=facts.stream_obstacle or await mirrors.obstacle(),
+        lack = await mirrors.lack()
+        facts = PoolFacts(
+            obstacle=lack or await pool.obstacle(),
+            low_space=pool.facts.low_space or mirrors.facts.low_space,
+            stream_obstacle=lack,
+            mirror_obstacle=lack or await mirrors.obstacle(),
         )
         return evolve(description, volume_pool=facts, pool_use=use.found)
 

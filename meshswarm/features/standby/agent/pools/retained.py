@@ -10,7 +10,7 @@ from pathlib import Path
 
 from attrs import evolve
 
-from meshswarm.features.standby.agent.btrfs import system
+from meshswarm.features.standby.agent.pools import system
 from meshswarm.model.standby_messages import RetainedData
 
 MOST_FILES = 100_000

@@ -23,7 +23,7 @@ from meshswarm.agent.runtimes.docker.volumes.volume_engine import HELPER_LABEL, 
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Unavailable
-from meshswarm.features.standby.agent.btrfs import system
+from meshswarm.features.standby.agent.pools import system
 from meshswarm.model.task import Reason
 
 log = logging.getLogger(__name__)

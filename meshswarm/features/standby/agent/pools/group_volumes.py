@@ -1,16 +1,21 @@
 """Show the volumes of a pool's groups to the engine. Each group has `sets/ID/live` in the pool."""
 
 import asyncio
+import logging
+import os
 from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
+from meshswarm.agent.network.programs import find
 from meshswarm.agent.runtimes.bounded_threads import Calls
+from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import translated
-from meshswarm.features.standby.agent.btrfs.live_volumes import (
+from meshswarm.errors import Conflict
+from meshswarm.features.standby.agent.pools.live_volumes import (
     LiveVolume,
     PoolEngine,
     Require,
@@ -19,7 +24,12 @@ from meshswarm.features.standby.agent.btrfs.live_volumes import (
     taken,
 )
 
+log = logging.getLogger(__name__)
+
 THREADS = 8
+
+ENGINE_S = 3.0
+"""How long the engine may take to name its process."""
 
 
 def names_in(folder: Path) -> list[str]:
@@ -50,6 +60,25 @@ class GroupVolumes(ABC):
         self._volume_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
         self.sees_containers: Callable[[], bool] = lambda: False
         """Returns whether the engine is silent, while the processes of containers can be seen."""
+        self._engine_obstacle: str | None = None
+
+    async def lack(self) -> str:
+        """Return why this host can keep no kind of volume group, and what helps; "" if it can."""
+        if os.geteuid() != 0:
+            return "the node does not run as root"
+        for program, package in (("nft", "nftables"), ("setpriv", "util-linux")):
+            if not await asyncio.to_thread(find, program):
+                return f"a program is missing: install {package}"
+        if self._engine_obstacle != "":
+            try:
+                async with asyncio.timeout(ENGINE_S):
+                    await self._calls.run(self._engine.pid)
+                self._engine_obstacle = ""
+            except Conflict as error:
+                self._engine_obstacle = error.message
+            except (OSError, RuntimeFailure) as error:  # the description's `runtimes` say that
+                log.debug("the engine does not answer: %s", error)
+        return self._engine_obstacle or ""
 
     @abstractmethod
     def _in_place(self) -> AbstractAsyncContextManager[None]:
@@ -60,7 +89,7 @@ class GroupVolumes(ABC):
         """Mount the group's live data wherever the engine or this node lacks the mount."""
 
     @abstractmethod
-    async def _require_space(self, what: str, more_bytes: int) -> None:
+    async def require_space(self, what: str, more_bytes: int) -> None:
         """Raise unless the bytes fit into the pool."""
 
     def _volume(self, group_id: str, name: str) -> LiveVolume:
@@ -71,7 +100,7 @@ class GroupVolumes(ABC):
         labels = {**self._labels_of(volume), **self._engine.own_labels}
         async with self._volume_locks[group_id], self._in_place():
             await self._volume(group_id, volume).attach(
-                labels, self._require_space, adopts=adopts, must_exist=must_exist
+                labels, self.require_space, adopts=adopts, must_exist=must_exist
             )
 
     async def show(self, group_id: str, volumes: Collection[str]) -> None:

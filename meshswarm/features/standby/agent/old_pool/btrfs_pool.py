@@ -1,4 +1,4 @@
-"""Implement `Pool` on btrfs.
+"""Implement `OldPool` on btrfs. This release creates no such pool.
 
 A group has the folder `sets/ID`, with the subvolumes `live` and `snapshots/NAME/data`. Each is
 made in one step, or elsewhere and then renamed; a read-only subvolume moves only with its folder.
@@ -8,28 +8,26 @@ import asyncio
 import logging
 import secrets
 import time
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Mapping
-from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from pathlib import Path
-from subprocess import PIPE
 
 from attrs import evolve
 
-from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import translated
-from meshswarm.errors import Conflict, MeshswarmError, Unavailable
-from meshswarm.features.standby.agent.btrfs import system
-from meshswarm.features.standby.agent.btrfs.live_volumes import (
+from meshswarm.errors import Conflict, MeshswarmError
+from meshswarm.features.standby.agent.old_pool import btrfs
+from meshswarm.features.standby.agent.old_pool.storage import Storage
+from meshswarm.features.standby.agent.pools import system
+from meshswarm.features.standby.agent.pools.group_volumes import GroupVolumes, names_in
+from meshswarm.features.standby.agent.pools.health import LOW_S, PoolHealth
+from meshswarm.features.standby.agent.pools.interface import Contents
+from meshswarm.features.standby.agent.pools.live_volumes import (
     LIVE_FOLDERS,
     Require,
 )
-from meshswarm.features.standby.agent.btrfs.retained import id_of_snapshot, publish, retained_of
-from meshswarm.features.standby.agent.btrfs.storage import MIB, Storage, lack_for_folders
-from meshswarm.features.standby.agent.btrfs.system import PoolHealth
-from meshswarm.features.standby.agent.group_volumes import GroupVolumes, names_in
-from meshswarm.features.standby.agent.pool import Contents
-from meshswarm.features.standby.decide import bytes_to_run
+from meshswarm.features.standby.agent.pools.retained import id_of_snapshot, publish, retained_of
 from meshswarm.formats.wording import size
 from meshswarm.model.standby import RETAINED_PREFIX, PoolFacts
 from meshswarm.model.standby_messages import RetainedData
@@ -42,15 +40,8 @@ LOOK_S = 0.5
 EMPTY_LOOKS = 60
 """After this many measurements without data, the pool is removed."""
 
-LOW_S = 120.0
-"""How long a pool counts as low after it was. A copy that does not fit frees its space again and
-again, and the facts must not change each time."""
-
 SWEEP_S = 60.0
 """The time between two attempts to finish deletions that were interrupted."""
-
-CHECK_BYTES = 8 * MIB
-"""How much of a snapshot arrives between two checks of the free space."""
 
 
 class BtrfsPool(GroupVolumes):
@@ -74,7 +65,6 @@ class BtrfsPool(GroupVolumes):
         self.keep_compacting = self._storage.keep_compacting
         self.facts = PoolFacts()
         self.health = PoolHealth()
-        self._engine_obstacle: str | None = None
         self._is_open, self._users = asyncio.Event(), 0
         self._storage_lock = asyncio.Lock()
         self._contents: dict[str, Contents] = {}
@@ -82,38 +72,25 @@ class BtrfsPool(GroupVolumes):
 
     # --- the file system --------------------------------------------------------------------------
 
-    async def look(self) -> PoolFacts:
-        """Find out whether this host can have a pool, and return the facts."""
-        obstacle = await self._storage.obstacle()
-        lack = await asyncio.to_thread(lack_for_folders)
-        if not (obstacle and lack) and self._engine_obstacle != "":
-            try:
-                async with asyncio.timeout(3):
-                    await self._calls.run(self._engine.pid)
-                self._engine_obstacle = ""
-            except Conflict as error:
-                self._engine_obstacle = error.message
-            except (OSError, RuntimeFailure) as error:  # the description's `runtimes` say that
-                log.debug("the engine does not answer: %s", error)
-        engine = self._engine_obstacle or ""
-        self.facts = evolve(self.facts, obstacle=obstacle or engine, stream_obstacle=lack or engine)
-        return self.facts
+    async def obstacle(self) -> str:
+        """Return why this host can keep no volume group of release 0.6; "" if it can."""
+        return await self._storage.obstacle()
 
     @asynccontextmanager
-    async def used(self, *, creates: bool = False) -> AsyncIterator[None]:
+    async def used(self) -> AsyncIterator[None]:
         """Keep the pool mounted during the block, if it exists. Translate the block's errors."""
         self._users += 1
         try:
             with translated(self._where):
                 if not self._is_open.is_set():
-                    await self._open(creates=creates)
+                    await self._open()
                 yield
         finally:
             self._users -= 1
 
-    async def _open(self, *, creates: bool) -> None:
+    async def _open(self) -> None:
         async with self._storage_lock:
-            if creates or await self._storage.exists():
+            if await self._storage.exists():
                 await self._storage.open()
                 self._is_open.set()
 
@@ -163,23 +140,22 @@ class BtrfsPool(GroupVolumes):
         async with self._storage_lock:
             await storage.grow(more_bytes)
         self.health.note(storage.free_bytes, storage.low_bytes, is_read_only=storage.is_read_only)
-        least_bytes = max(storage.low_bytes, bytes_to_run(storage.used_bytes))
-        if storage.free_bytes < least_bytes and not storage.is_read_only:
+        if storage.free_bytes < storage.low_bytes and not storage.is_read_only:
             self._low_until_s = time.monotonic() + LOW_S
         is_low = time.monotonic() < self._low_until_s
         if is_low != bool(self.facts.low_space):
-            low = f"the volume pool in {self.root.parent} fell below {size(least_bytes)} free"
+            low = f"the volume pool in {self.root.parent} fell below {size(storage.low_bytes)} free"
             self.facts = evolve(self.facts, low_space=low if is_low else "")
             self._on_facts()
 
-    async def _require_space(self, what: str, more_bytes: int) -> None:
+    async def require_space(self, what: str, more_bytes: int) -> None:
         """Raise unless the bytes fit. Some space is kept for the tasks that write to this pool."""
         await self._grow(more_bytes)
         if self._storage.free_bytes - more_bytes < self._storage.low_bytes // 2:
             raise Conflict(f"there is no space for {what}", hint="see `meshswarm help sick-hosts`")
 
     async def _remove(self) -> None:
-        """Remove the pool if it is empty and unused. Later users wait, and create it again."""
+        """Remove the pool if it is empty and unused. Later users find no data."""
         async with self._storage_lock:
             with translated(self._where):
                 if self._is_open.is_set() and not self._storage.is_on_device and not self._users:
@@ -203,7 +179,7 @@ class BtrfsPool(GroupVolumes):
             await self._destroy(trash)
 
     async def _destroy(self, path: Path) -> None:
-        if await self._do(system.is_subvolume, path):
+        if await self._do(btrfs.is_subvolume, path):
             await system.run("btrfs", "subvolume", "delete", path)
         elif await self._do(lambda: path.is_dir() and not path.is_symlink()):
             for name in await self._do(names_in, path):
@@ -215,10 +191,10 @@ class BtrfsPool(GroupVolumes):
     # --- live data --------------------------------------------------------------------------------
 
     @asynccontextmanager
-    async def _changing(self, group_id: str, *, creates: bool = False) -> AsyncIterator[Path]:
+    async def _changing(self, group_id: str) -> AsyncIterator[Path]:
         """Yield the volume group's folder, and forget its contents afterwards."""
         try:
-            async with self.used(creates=creates):
+            async with self.used():
                 yield self.root / "sets" / group_id
         finally:
             self._changes += 1
@@ -236,14 +212,14 @@ class BtrfsPool(GroupVolumes):
 
     async def begin(self, group_id: str, epoch: int, base: str | None) -> None:
         """Create the live data, empty or from `base`, which is a snapshot or retained data."""
-        async with self._changing(group_id, creates=True) as folder:
+        async with self._changing(group_id) as folder:
             new = folder / "new"
             await self.discard(new)
             await self._do(lambda: folder.mkdir(exist_ok=True))
             if base and base.startswith(RETAINED_PREFIX):
                 new = await self._retained(group_id, base)  # a snapshot would lack its subvolumes
             else:
-                making = ("snapshot", self._data(group_id, base)) if base else ("create",)
+                making = ("snapshot", self.data_of(group_id, base)) if base else ("create",)
                 await system.run("btrfs", "subvolume", *making, new)
             await self._do(_make_live, new, folder, epoch)
 
@@ -265,7 +241,7 @@ class BtrfsPool(GroupVolumes):
             for name in names:
                 await self._do(self._volume(group_id, name).hide)
             # No snapshot has the subvolumes that a task has created.
-            if names and (keeps or await self._do(system.has_subvolumes, folder / "live")):
+            if names and (keeps or await self._do(btrfs.has_subvolumes, folder / "live")):
                 target = self.root / "asides" / f"{group_id}.{epoch}.{time.time_ns() // 1_000_000}"
                 await self._do((folder / "live").rename, target)
                 await self._do(system.sync, self.root)
@@ -276,31 +252,17 @@ class BtrfsPool(GroupVolumes):
         return self.used()
 
     async def _expose(self, group_id: str) -> None:
-        await self._open(creates=False)
+        await self._open()
 
     # --- snapshots --------------------------------------------------------------------------------
 
-    def _data(self, group_id: str, snapshot: str) -> Path:
+    def data_of(self, group_id: str, snapshot: str) -> Path:
+        """Return the subvolume of a snapshot."""
         return Path(self.root, "sets", group_id, "snapshots", snapshot, "data")
-
-    async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
-        """Return the groups whose live data may differ from the snapshot that is given for each."""
-
-        def compare() -> set[str]:
-            system.sync(self.root)  # a generation shows only writes that are committed
-            if system.is_read_only(self.root):  # after an error, its last writes never will be
-                return set(snapshots)
-            return {key for key, name in snapshots.items() if _differs(self._data(key, name))}
-
-        if not snapshots:
-            return set()
-        async with self.used():
-            with self.health.calling(), self.health.syncing():
-                return await self._do(compare)
 
     async def snapshot(self, group_id: str, name: str) -> None:
         """Take a snapshot of the live data, with all writes that were made before the call."""
-        data = self._data(group_id, name)
+        data = self.data_of(group_id, name)
         async with self._changing(group_id) as folder:
             await self._check_flat(folder / "live")
             await self._do(lambda: data.parent.mkdir(parents=True, exist_ok=True))
@@ -312,7 +274,7 @@ class BtrfsPool(GroupVolumes):
     async def retain(self, group_id: str, name: str, label: str) -> None:
         """Create retained data from a kept snapshot, unless that was done before."""
         retained = self.root / "asides" / id_of_snapshot(group_id, name)
-        data, clone = self._data(group_id, name), self.root / "trash" / secrets.token_hex(8)
+        data, clone = self.data_of(group_id, name), self.root / "trash" / secrets.token_hex(8)
         async with self.used():
             if not await self._do(retained.exists):
                 await system.run("btrfs", "subvolume", "snapshot", data, clone)
@@ -326,24 +288,31 @@ class BtrfsPool(GroupVolumes):
 
     @asynccontextmanager
     async def frozen(self, group_id: str) -> AsyncIterator[Path]:
-        """Yield the folder of the group's volumes in a new snapshot, which ends with the block.
+        """Yield the folder of the group's volumes in a new snapshot, which ends with the block."""
+        live = self.root / "sets" / group_id / "live"
+        async with self.held_still(live, f"backup-{group_id}") as copy:
+            yield copy / "volumes"
+
+    @asynccontextmanager
+    async def held_still(self, subvolume: Path, name: str = "") -> AsyncIterator[Path]:
+        """Yield a new snapshot of a subvolume, which ends with the block.
 
         The snapshot lies in the trash, so that it is swept away if this process dies.
         """
-        live = self.root / "sets" / group_id / "live"
-        copy = self.root / "trash" / f"backup-{group_id}"
+        folder = self.root / "trash" / (name or secrets.token_hex(8))
         async with self.used():
-            await self.discard(copy)
-            await self._check_flat(live)
-            await self._do(system.sync, live)
-            await system.run("btrfs", "subvolume", "snapshot", "-r", live, copy)
+            await self.discard(folder)
+            await self._check_flat(subvolume)
+            await self._do(folder.mkdir)
             try:
-                yield copy / "volumes"
+                await self._do(system.sync, subvolume)
+                await system.run("btrfs", "subvolume", "snapshot", "-r", subvolume, folder / "data")
+                yield folder / "data"
             finally:
-                await self.discard(copy)
+                await self.discard(folder)
 
     async def _check_flat(self, live: Path) -> None:
-        if await self._do(system.has_subvolumes, live):
+        if await self._do(btrfs.has_subvolumes, live):
             raise Conflict(
                 "a volume contains btrfs subvolumes, which no copy would have",
                 hint=f"replace them by folders; `btrfs subvolume list -o {live}` there",
@@ -357,51 +326,6 @@ class BtrfsPool(GroupVolumes):
             if await self._do(_contents_of, folder) == Contents():
                 await self.discard(folder)
                 self._volume_locks.pop(group_id, None)
-
-    @asynccontextmanager
-    async def sending(
-        self, group_id: str, name: str, parent: str | None
-    ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Yield the pieces of a snapshot's difference to `parent`."""
-        since = () if parent is None else ("-p", self._data(group_id, parent))
-        output = system.output_of("btrfs", "-q", "send", *since, self._data(group_id, name))
-        async with self.used(), aclosing(output):
-            with self.health.reading(group_id):
-                yield output
-
-    async def receive(
-        self, group_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
-    ) -> None:
-        """Create a snapshot from the pieces of `sending`. They name the parent themselves."""
-        async with self._changing(group_id, creates=True) as folder:
-            staging = folder / "incoming"
-            await self.discard(staging)
-            await self._do(lambda: staging.mkdir(parents=True))
-            try:
-                with system.opened(staging) as watched:
-                    await self._unpack(staging, pieces)
-                    await self._do(system.sync, watched)
-                await self._do(_publish, staging, folder / "snapshots" / name)
-            except BaseException:
-                await self.discard(staging)
-                raise
-
-    async def _unpack(self, staging: Path, pieces: AsyncIterable[bytes]) -> None:
-        unchecked = CHECK_BYTES
-        command = ("btrfs", "-q", "receive", "--chroot", staging)
-        async with system.running(*command, stdin=PIPE) as process:
-            assert process.stdin is not None
-            try:
-                async for piece in pieces:
-                    if (unchecked := unchecked + len(piece)) >= CHECK_BYTES:
-                        unchecked = 0
-                        await self._require_space("the copy", CHECK_BYTES)
-                    process.stdin.write(piece)
-                    await process.stdin.drain()
-            except ConnectionError:  # the program has failed, and says why
-                log.debug("`btrfs receive` has ended before its input")
-            finally:
-                process.stdin.close()
 
 
 def _contents_of(folder: Path) -> Contents:
@@ -419,21 +343,3 @@ def _make_live(new: Path, folder: Path, epoch: int) -> None:
     system.sync(new)
     new.rename(folder / "live")
     system.sync(folder)
-
-
-def _differs(data: Path) -> bool:
-    try:
-        live, snapshot = system.subvolume(data.parents[2] / "live"), system.subvolume(data)
-    except FileNotFoundError:
-        return True
-    return snapshot.source_uuid != live.uuid or live.generation > snapshot.created_in
-
-
-def _publish(staging: Path, target: Path) -> None:
-    data = staging / "data"
-    is_alone = names_in(staging) == ["data"] and system.is_subvolume(data)
-    if not (is_alone and system.subvolume(data).is_read_only):
-        raise Unavailable("the stream did not contain exactly one complete snapshot")
-    target.parent.mkdir(exist_ok=True)
-    staging.rename(target)
-    system.sync(target)

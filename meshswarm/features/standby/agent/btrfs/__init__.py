@@ -1,1 +1,0 @@
-"""Keep the volume groups of a node on btrfs, and show them to its engine."""
