@@ -1,5 +1,6 @@
-"""Pools on real btrfs that share the engine of this machine."""
+"""Pools of release 0.6 and pools of images, which share the engine of this machine."""
 
+import asyncio
 import secrets
 import subprocess
 from contextlib import contextmanager
@@ -25,8 +26,9 @@ def sh(*command):
 class Host:
     """Makes pools below one folder. `name` is the one volume of their set."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, cluster_id="c"):
         self.folder, self.name = folder, f"pool-{secrets.token_hex(4)}"
+        self.cluster_id = cluster_id
         self.api = docker.from_env(use_context=False)
         self.pools = []
 
@@ -35,18 +37,35 @@ class Host:
             "volume_pool_dir": str(self.folder),
             "volume_pool_max_bytes": 300 * MIB,
         } | settings
-        made = BtrfsPool(AgentSettings(**settings), identity(node), labels_of, has_space, ignore)
+        made = BtrfsPool(
+            AgentSettings(**settings), self.identity(node), labels_of, has_space, ignore
+        )
         self.pools.append(made)
         return made
 
-    def mirrors(self, node="a"):
-        settings, keys = AgentSettings(volume_pool_dir=str(self.folder)), generate()
-        made = MirrorPool(settings, identity(node), self.folder, keys, labels_of, has_space, ignore)
+    def identity(self, node):
+        return AgentIdentity(
+            node_id=node, name=node, role=NodeRole.WORKER, cluster_id=self.cluster_id, incarnation=1
+        )
+
+    def old_pool(self, node="a", size=300 * MIB, **settings):
+        """Return a pool in a file, as release 0.6 has created it."""
+        pool = self.pool(node, **settings)
+        pool.root.mkdir(parents=True)
+        sh("fallocate", f"--length={size}", file := str(pool.root.with_name("pool.img")))
+        sh("mkfs.btrfs", "--quiet", "--nodiscard", file)
+        return pool
+
+    def mirrors(self, node="a", **settings):
+        settings, keys = AgentSettings(volume_pool_dir=str(self.folder), **settings), generate()
+        made = MirrorPool(
+            settings, self.identity(node), self.folder, keys, labels_of, has_space, ignore
+        )
         self.pools.append(made)
         return made
 
     async def primary(self, **settings):
-        pool = self.pool(**settings)
+        pool = self.old_pool(**settings)
         await pool.begin(GROUP, 1, None)
         await pool.attach(GROUP, self.name, adopts=True, must_exist=False)
         return pool
@@ -84,16 +103,12 @@ class Host:
         for volume in self.api.volumes.list(filters={"name": self.name}):
             volume.remove()
         for pool in self.pools:
+            if isinstance(pool, MirrorPool):
+                asyncio.run(pool._client.stop())
             pool._engine.close()
         self.api.close()
         self.unmount()
         sh("rm", "-rf", str(self.folder))
-
-
-def identity(node):
-    return AgentIdentity(
-        node_id=node, name=node, role=NodeRole.WORKER, cluster_id="c", incarnation=1
-    )
 
 
 def labels_of(volume):

@@ -1,25 +1,24 @@
-"""The pool keeps its contract on real btrfs, with a real engine. Both pools share that engine."""
+"""A pool of release 0.6 keeps its contract on real btrfs, with a real engine."""
 
 import asyncio
 import io
-import mmap
 import os
 import tarfile
 from contextlib import AsyncExitStack
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import docker
 import pytest
-from attrs import evolve
-from meshswarm.features.standby.agent.primaries import Primaries
 
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import Filling
 from meshswarm.agent.volumes.data import VolumeData
-from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable
+from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.features.standby.agent.old_pool import btrfs, storage
 from meshswarm.features.standby.agent.old_pool.btrfs_pool import BtrfsPool
+from meshswarm.features.standby.agent.old_pool.groups import OldPrimaries
 from meshswarm.features.standby.agent.pools import live_volumes, system
 from meshswarm.features.standby.agent.pools.health import use_of
 from meshswarm.features.standby.agent.pools.interface import Contents
@@ -29,8 +28,6 @@ from meshswarm.model.standby import (
     RETAINED_PREFIX,
     Change,
     KeptSnapshot,
-    PoolFacts,
-    Standby,
     VolumeGroup,
 )
 from meshswarm.model.volume import ARCHIVE_ROOT, Mount, MountKind
@@ -51,59 +48,12 @@ def host(tmp_path):
     made.close()
 
 
-async def each(*pieces):
-    for piece in pieces:
-        yield piece
-
-
-async def stream(pool, name, parent=None):
-    async with pool.sending(GROUP, name, parent) as pieces:
-        return b"".join([piece async for piece in pieces])
-
-
-async def copy(source, target, name, parent=None):
-    """Take a snapshot and copy it. Return the length of the stream."""
-    await source.snapshot(GROUP, name)
-    sent = await stream(source, name, parent)
-    pieces = (sent[at : at + MIB] for at in range(0, len(sent), MIB))
-    await target.receive(GROUP, name, parent, each(*pieces))
-    return len(sent)
-
-
 async def test_a_node_without_volume_groups_has_no_pool(host):
     pool = host.pool()
-    assert (PoolFacts(), Contents()) == (await pool.look(), await pool.contents(GROUP))
+    assert "this release creates none" in await pool.obstacle()
+    assert Contents() == await pool.contents(GROUP)
     await pool.delete(GROUP, [])
     assert [] == list(host.folder.iterdir())
-
-
-async def test_a_missing_program_is_named_with_its_package(host, monkeypatch):
-    monkeypatch.setattr(storage, "find", lambda program: "btrfs" not in program)
-    assert "a program is missing: install btrfs-progs" == (await host.pool().look()).obstacle
-
-
-async def test_a_disk_without_space_is_an_obstacle_and_keeps_no_volume_in_a_volume_group(host):
-    sh("mount", "--mkdir", "-t", "tmpfs", "-o", "size=100M", "tmpfs", str(host.folder / "small"))
-    pool = host.pool(volume_pool_dir=str(host.folder / "small/pools"))
-    assert "no space for a volume pool" in (await pool.look()).obstacle
-    primary = Primaries("a", pool, dict, int)
-    row = VolumeGroup(id=GROUP, names=(host.name,), primary="a", changes={host.name: Change.ADOPT})
-    with pytest.raises(Conflict, match="no space for a volume pool"):
-        await primary.work(row)
-    report = await primary.work(
-        evolve(row, names=(), changes={host.name: Change.RELEASE}, revision=2)
-    )
-    assert (2, "") == (report.revision, report.obstacle)
-
-
-async def test_nodes_that_share_an_engine_take_a_volume_over_from_each_other(host):
-    primary, standby = await host.primary(), host.pool("b")
-    await copy(primary, standby, "1-1-0")
-    await standby.check_absent(GROUP, [host.name])
-    await standby.begin(GROUP, 2, "1-1-0")
-    await standby.attach(GROUP, host.name, adopts=False, must_exist=True)
-    await primary.retire(GROUP, keeps=True)
-    assert str(host.data(standby)) == host.volume()["Options"]["device"]
 
 
 async def test_the_image_fills_a_new_volume_and_a_missing_pool_starts_nothing(host):
@@ -118,119 +68,24 @@ async def test_the_image_fills_a_new_volume_and_a_missing_pool_starts_nothing(ho
     assert b"" != host.shell("ls /data")
 
 
-async def test_only_differences_are_sent_whichever_node_owns_the_volume_group(host):
-    primary, standby = await host.primary(), host.pool("b")
-    fill(host.data(primary))
-    assert await copy(primary, standby, "1-1-0") > 2 * MIB
-    parent = "1-1-0"
-    for epoch in (2, 3, 4):
-        await primary.retire(GROUP, keeps=False)
-        primary, standby = standby, primary
-        await primary.begin(GROUP, epoch, parent)
-        await primary.attach(GROUP, host.name, adopts=False, must_exist=True)
-        host.shell(f"echo {epoch} >> /data/epochs", remove=True)
-        sh("cp", "--reflink", str(host.data(primary) / "big"), str(host.data(primary) / str(epoch)))
-        name = f"{epoch}-1-0"
-        assert await copy(primary, standby, name, parent) < 10_000
-        copied = standby.root / "sets" / GROUP / "snapshots" / name / "data/volumes" / host.name
-        assert facts_of(host.data(primary)) == facts_of(copied)
-        for pool in (primary, standby):
-            await pool.delete(GROUP, [parent])
-        parent = name
-    assert "2\n3\n4\n" == (host.data(primary) / "epochs").read_text()
-    assert Contents(snapshots=frozenset({parent})) == await standby.contents(GROUP)
-
-
-async def test_cut_and_damaged_streams_leave_nothing(host):
-    primary, standby = await host.primary(), host.pool("b")
-    fill(host.data(primary))
-    await primary.snapshot(GROUP, "1-1-0")
-    whole = await stream(primary, "1-1-0")
-    flipped = whole[:MIB] + bytes([whole[MIB] ^ 1]) + whole[MIB + 1 :]
-
-    async def broken():
-        yield whole
-        raise Unavailable("a part did not arrive")
-
-    # The stream's header has 17 bytes, and its last command 10.
-    bad = [each(stream) for stream in (b"", whole[:17], whole[:MIB], whole[:-10], flipped)]
-    for pieces in (*bad, broken()):
-        with pytest.raises(MeshswarmError):
-            await standby.receive(GROUP, "1-1-0", None, pieces)
-        assert Contents() == await standby.contents(GROUP)
-        assert "" == sh("btrfs", "subvolume", "list", str(standby.root))
-    await standby.receive(GROUP, "1-1-0", None, each(whole))
-    assert {"1-1-0"} == (await standby.contents(GROUP)).snapshots
-
-
-async def test_each_write_counts_as_a_change_and_nothing_else_does(host):
-    pool = await host.primary()
-    path = host.data(pool) / "file"
-    path.write_bytes(bytes(8192))
-    with path.open("r+b", buffering=0) as file, mmap.mmap(file.fileno(), 0) as mapped:
-        writes = [
-            lambda: mapped.write(b"a"),
-            lambda: mapped.write(b"b"),
-            lambda: file.write(b"c"),
-            lambda: os.setxattr(path, "user.x", b"y"),
-            path.unlink,
-        ]
-        for number, write in enumerate(writes):
-            name = f"1-{number}-0"
-            await pool.snapshot(GROUP, name)
-            await pool.delete(GROUP, [f"1-{number - 1}-0"])
-            path.read_bytes()
-            await stream(pool, name)
-            assert set() == await pool.changed({GROUP: name})
-            write()
-            assert {GROUP} == await pool.changed({GROUP: name})
-
-
-async def test_a_pool_that_broke_before_its_next_commit_does_not_count_as_unchanged(host):
-    with device(host.folder) as loop:
-        pool = await host.primary(volume_pool_device=loop)
-        await pool.snapshot(GROUP, "1-1-0")
-        with (host.data(pool) / "file").open("wb", buffering=0) as file:
-            file.write(b"confirmed")
-            os.fsync(file.fileno())
-        sh("truncate", "--size=1M", str(host.folder / "disk"))
-        sh("losetup", "--set-capacity", loop)
-        with pytest.raises(OSError, match="Input/output error"):
-            system.sync(pool.root)
-        assert {GROUP} == await pool.changed({GROUP: "1-1-0"})
-        host.unmount()
-
-
-async def test_a_file_grows_for_a_copy_until_its_limit_and_then_spares_some_space(
-    host, monkeypatch
-):
+async def test_a_file_grows_until_its_limit_and_then_spares_some_space(host, monkeypatch):
     monkeypatch.setattr(storage, "headroom", lambda _: 128 * MIB)
-    primary = await host.primary(volume_pool_max_bytes=0)
-    standby = host.pool("b", volume_pool_max_bytes=400 * MIB)
-    file = standby.root.with_name("pool.img")
+    pool = await host.primary(size=256 * MIB, volume_pool_max_bytes=400 * MIB)
+    await pool.require_space("one", 200 * MIB)
+    (host.data(pool) / "one").write_bytes(b"x" * (200 * MIB))
 
-    async def write(name):
-        await primary._grow(200 * MIB)
-        (host.data(primary) / name).write_bytes(b"x" * (200 * MIB))
-
-    await write("one")
-    await copy(primary, standby, "1-1-0")
-    assert 256 * MIB < file.stat().st_size <= min(400 * MIB, 512 * file.stat().st_blocks)
-    assert "" == standby.facts.low_space
-    await write("two")
-    with pytest.raises(Conflict, match="no space for the copy"):
-        await copy(primary, standby, "1-2-0", "1-1-0")
-    assert "free" in standby.facts.low_space
-    assert {"1-1-0"} == (await standby.contents(GROUP)).snapshots
+    file = pool.root.with_name("pool.img").stat()
+    assert 256 * MIB < file.st_size <= min(400 * MIB, 512 * file.st_blocks)
+    with pytest.raises(Conflict, match="no space for two"):
+        await pool.require_space("two", 200 * MIB)
 
 
 async def test_the_use_of_a_pool_tells_live_data_snapshots_and_old_data_apart(host):
-    primary, standby = await host.primary(), host.pool("b")
+    primary = await host.primary()
     for name, size_mib in (("deleted", 40), ("live", 20)):
         (host.data(primary) / name).write_bytes(os.urandom(size_mib * MIB))
     await primary.snapshot(GROUP, "1-1-0")
     (host.data(primary) / "deleted").unlink()
-    await copy(primary, standby, "1-2-0")
     (primary.root / "asides" / "old").write_bytes(os.urandom(60 * MIB))
     system.sync(primary.root)
 
@@ -239,7 +94,6 @@ async def test_the_use_of_a_pool_tells_live_data_snapshots_and_old_data_apart(ho
         return {kind: used for kind, used in found.items() if used}
 
     assert tens_of_mib(primary) == {"live data": 2, "snapshots": 4, "retained old data": 6}
-    assert tens_of_mib(standby) == {"live data": 2}
 
 
 class Killed(BaseException):
@@ -278,7 +132,7 @@ def left(monkeypatch):
 @pytest.mark.parametrize("first", ["adopt", "release"])
 async def test_a_move_between_engine_and_pool_may_end_after_any_step(host, left, first):
     """After each interruption, the user may also have changed their mind."""
-    pool = host.pool()
+    pool = host.old_pool()
     plain = Path(host.api.volumes.create(host.name, labels={"old": "yes"}).attrs["Mountpoint"])
     fill(plain)
     facts = facts_of(plain)
@@ -309,7 +163,7 @@ async def test_a_move_between_engine_and_pool_may_end_after_any_step(host, left,
 
 
 async def test_volumes_that_are_used_foreign_or_too_large_stay_as_they_are(host):
-    pool = host.pool()
+    pool = host.old_pool()
     await pool.begin(GROUP, 1, None)
     with pytest.raises(Conflict, match="is gone"):
         await pool.attach(GROUP, host.name, adopts=True, must_exist=True)
@@ -382,48 +236,21 @@ async def test_data_is_retained_until_it_is_removed_and_then_the_pool_goes(host,
         running.cancel()
 
 
-async def test_only_a_blank_device_is_formatted(host):
+async def test_a_pool_on_a_device_is_found_after_a_reboot_and_only_by_its_node(host):
     with device(host.folder) as loop:
-        await host.primary(volume_pool_device=loop)
+        sh("mkfs.btrfs", "--quiet", "--label", "meshswarm-a", loop)
+        await host.pool(volume_pool_device=loop).begin(GROUP, 1, None)
         host.unmount()
         assert Contents(epoch=1) == await host.pool(volume_pool_device=loop).contents(GROUP)
+        assert Contents() == await host.pool("b", volume_pool_device=loop).contents(GROUP)
         host.unmount()
-        other = host.pool("b", volume_pool_device=loop)
-        assert "is not blank" in (await other.look()).obstacle
-        # Data without a signature may be valuable too. It takes force if a host of another test
-        # has started meanwhile, whose namespace has a copy of the mount.
-        sh("wipefs", "--all", "--force", loop)
-        with pytest.raises(Conflict, match="is not blank"):
-            await other.begin(GROUP, 1, None)
 
 
-async def test_a_folder_on_btrfs_needs_no_file(host):
-    with device(host.folder) as loop:
-        sh("mkfs.btrfs", "--quiet", loop)
-        sh("mount", "--mkdir", loop, str(host.folder / "own"))
-        there = {"volume_pool_dir": str(host.folder / "own/pools")}
-        primary, standby = await host.primary(**there), host.pool("b", **there)
-        await copy(primary, standby, "1-1-0")
-        host.shell("echo x > /data/x", remove=True)
-        await copy(primary, standby, "1-2-0", "1-1-0")
-        assert [primary.root] == list(primary.root.parent.iterdir())
-        assert {"1-1-0", "1-2-0"} == (await standby.contents(GROUP)).snapshots
-
-
-async def test_subvolumes_in_a_volume_stop_the_copies_loudly_and_are_never_deleted(host):
-    pool, standbys = await host.primary(), (Standby(node_id="b"),)
-    row = VolumeGroup(id=GROUP, names=(host.name,), primary="a", is_ready=True, standbys=standbys)
-    primary, inner = Primaries("a", pool, lambda: {GROUP: row}, int), str(host.data(pool) / "inner")
-    poll = {"node_id": "b", "sets": {GROUP: {"revision": 1, "snapshots": []}}}
-    await primary.work(row)
-    sh("btrfs", "subvolume", "create", inner)
-    assert {} == (await primary.answer_poll(SimpleNamespace(body=poll))).body
+async def test_subvolumes_in_a_volume_stop_snapshots_loudly_and_are_never_deleted(host):
+    pool = await host.primary()
+    sh("btrfs", "subvolume", "create", inner := str(host.data(pool) / "inner"))
     with pytest.raises(Conflict, match="subvolumes"):
-        await primary.work(row)
-    sh("btrfs", "subvolume", "delete", inner)
-    assert GROUP in (await primary.answer_poll(SimpleNamespace(body=poll))).body
-    assert await primary.work(row) is None
-    sh("btrfs", "subvolume", "create", inner)
+        await pool.snapshot(GROUP, "kept-1-1")
     await pool.retire(GROUP, keeps=False)
     assert list(pool.root.glob("asides/*/volumes/*/inner"))
     await pool.begin(GROUP, 3, f"{RETAINED_PREFIX}1")
@@ -455,7 +282,7 @@ async def test_a_volume_that_has_left_its_volume_group_does_not_return_with_a_sn
     row = VolumeGroup(
         id=GROUP, names=(host.name,), primary="a", epoch=2, base=kept.name, kept=(kept,)
     )
-    await Primaries("a", pool, dict, int).work(row)
+    await OldPrimaries("a", pool, AsyncMock()).work(row)
     assert [host.data(pool)] == list(host.data(pool).parent.iterdir())
 
 
@@ -481,13 +308,13 @@ async def test_a_volume_passes_from_one_volume_group_to_another_across_a_reboot(
     before = facts_of(host.data(pool))
     leaving = {host.name: Change.RELEASE}
     row = VolumeGroup(id=GROUP, names=(), primary="a", changes=leaving, revision=2, started_epoch=1)
-    await Primaries("a", pool, dict, int).work(row)
+    await OldPrimaries("a", pool, AsyncMock()).work(row)
     await pool.retire(GROUP, keeps=False)
     host.unmount()
     pool = host.pool()
     row = VolumeGroup(
         id="other", names=(host.name,), primary="a", changes={host.name: Change.ADOPT}
     )
-    await Primaries("a", pool, dict, int).work(row)
+    await OldPrimaries("a", pool, AsyncMock()).work(row)
     folder = Path(host.volume()["Options"]["device"])
     assert ("other", before) == (folder.parents[2].name, facts_of(folder))

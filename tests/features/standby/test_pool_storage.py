@@ -1,17 +1,14 @@
-"""The file system of a pool: what a host lacks for it, its space, and a pool that is left
-behind."""
+"""The file system of a pool of release 0.6: its space, and a pool that is left behind."""
 
 import ctypes
-import os
 
 import pytest
 
-from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.features.standby.agent.old_pool import storage
-from meshswarm.features.standby.agent.old_pool.storage import MIB, Storage
+from meshswarm.features.standby.agent.old_pool.storage import MIB
+from meshswarm.features.standby.agent.pools import system
 from meshswarm.features.volume_transfers.agent.steps import TransferStep
-from meshswarm.model.node import NodeRole
 from meshswarm.model.volume_transfer import (
     TransferKind,
     TransferPhase,
@@ -27,32 +24,15 @@ WRITE_AND_WAIT = 7
 """The flags with which sync_file_range(2) does what the kernel does with cached writes."""
 
 
-@pytest.fixture
-def lacking(tmp_path, monkeypatch):
-    """Return the storage of a host that has all that it needs, until the test takes it away."""
-    monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(storage, "find", lambda program: program)
-    monkeypatch.setattr(storage, "_kernel_has_btrfs", lambda: True)
-    me = AgentIdentity(node_id="a", name="a", role=NodeRole.WORKER, cluster_id="c", incarnation=1)
-    return Storage(AgentSettings(volume_pool_dir=str(tmp_path)), me, None)
-
-
-async def test_a_kernel_without_btrfs_is_named_before_a_package(lacking, monkeypatch):
-    monkeypatch.setattr(storage, "find", lambda program: "btrfs" not in program)
-    monkeypatch.setattr(storage, "_kernel_has_btrfs", lambda: False)
-    assert (await lacking.obstacle()).startswith("the kernel lacks btrfs")
-
-
 @pytest.mark.docker
-async def test_on_zfs_a_new_pool_needs_a_zvol_and_an_old_one_is_left_sparse(host, monkeypatch):
-    old = await host.primary(volume_pool_max_bytes=0)
+async def test_only_on_zfs_a_trimmed_pool_is_left_sparse(host, monkeypatch):
+    old = await host.primary()
     await old._grow(0)
     file = old.root.with_name("pool.img")
     sh("fstrim", str(old.root))
     monkeypatch.setattr(storage, "file_system_of", lambda _: "zfs")
-    assert "create a zvol, and set volume_pool_device" in (await host.pool("b").look()).obstacle
     await old._grow(0)
-    assert ("", True) == ((await old.look()).obstacle, is_sparse(file))
+    assert ("", True) == (await old.obstacle(), is_sparse(file))
     monkeypatch.setattr(storage, "file_system_of", lambda _: "ext4")
     await old._grow(0)
     assert not is_sparse(file)
@@ -76,7 +56,7 @@ async def test_a_write_takes_its_space_whether_it_is_cached_written_back_or_comm
         cached = await free_mib()
         assert 0 == ctypes.CDLL(None).sync_file_range(file.fileno(), whole, whole, WRITE_AND_WAIT)
         written = await free_mib()
-    await pool.changed({GROUP: "none"})
+    system.sync(pool.root)
     assert [before - 50] * 3 == pytest.approx([cached, written, await free_mib()], abs=2)
 
 

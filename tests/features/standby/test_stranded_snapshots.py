@@ -8,7 +8,7 @@ from attrs import evolve
 from meshswarm.errors import Unavailable
 from meshswarm.features.backup.decide.copies import all_copies
 from meshswarm.features.standby import decide
-from meshswarm.features.standby.agent.copies import Copies
+from meshswarm.features.standby.agent.old_pool.groups import OldCopies
 from meshswarm.features.standby.agent.pools.interface import Contents
 from meshswarm.model.backup import RestorePhase
 from meshswarm.model.standby import StandbyPolicy
@@ -39,7 +39,7 @@ async def drop(row, snapshots):
     """Return the changes with which a node removes its copy."""
     pool = AsyncMock()
     pool.contents.return_value = Contents(snapshots=frozenset(snapshots))
-    await Copies(A.id, pool, AsyncMock(), Mock(), int).drop(row)
+    await OldCopies(A.id, pool, AsyncMock(), Mock()).drop(row)
     return [made for made in pool.mock_calls if made[0] in ("retain", "delete")]
 
 

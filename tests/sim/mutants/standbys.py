@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 from attrs import evolve
+from meshswarm.features.standby.agent.primaries import Primaries
 
 from meshswarm.agent.fence.interface import Leased
 from meshswarm.control.standby import takeovers
 from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.keeper import GroupKeeper
-from meshswarm.features.standby.agent.primaries import Primaries
 from meshswarm.features.standby.agent.promises import Promises, Question
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.standby import Copying, Offer, VolumeGroup, order_of
