@@ -23,7 +23,7 @@ def test_a_seed_repeats_itself_and_no_other() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "world", sampled(["whole", "postgres", "bare", "ideal", "standby"], in_ci=2)
+    "world", sampled(["whole", "postgres", "bare", "ideal", "mirrored"], in_ci=2)
 )
 def test_a_fresh_interpreter_with_other_hashes_repeats_it(world: str) -> None:
     def digest(hash_seed: str) -> str:

@@ -2,8 +2,7 @@
 
 import pytest
 
-from meshswarm.features.standby.agent.copies import Copies
-from meshswarm.store.lookups import standby
+from tests.sim.mutants.mirrored_groups import trusts_a_withdrawn_standby
 from tools.sim.standby.run import run
 from tools.sim.standby.second_loss import SECOND_LOSS, SECOND_STREAM_LOSS
 
@@ -23,9 +22,5 @@ def test_a_second_loss_waits_for_the_new_primary_or_a_user(cast):
 
 
 def test_a_takeover_with_earlier_data_is_found(monkeypatch):
-    async def all_snapshots(copies, row):
-        return (await copies._pool.contents(row.id)).snapshots
-
-    monkeypatch.setattr(Copies, "_usable", all_snapshots)
-    monkeypatch.setattr(standby, "undone_by", lambda view, row, offer: "")
-    assert "by itself" in next(violations(SECOND_LOSS, *SEEDS, *range(1, 100)))
+    trusts_a_withdrawn_standby(monkeypatch)
+    assert "a takeover lacks synced writes" in next(violations(SECOND_LOSS, *SEEDS, *range(1, 100)))

@@ -17,7 +17,7 @@ from meshswarm.store.commands import UpdateNode
 from meshswarm.store.lookups.standby import sorted_groups
 from tests.support.seeds import sampled
 from tools.sim.standby.run import run
-from tools.sim.standby.witness import WITH_SNAPSHOTS, WITH_STREAMS, WITNESS
+from tools.sim.standby.witness import WITH_MIRRORS, WITH_STREAMS, WITNESS
 
 pytestmark = pytest.mark.slow
 
@@ -165,7 +165,7 @@ def test_a_mistake_in_the_handover_is_found(monkeypatch, mistake, words):
         lose_the_server_that_shares_an_entry_only_with_the_witness()
 
 
-@pytest.mark.parametrize("cast", [WITH_SNAPSHOTS, WITH_STREAMS], ids=lambda cast: cast.name)
+@pytest.mark.parametrize("cast", [WITH_MIRRORS, WITH_STREAMS], ids=lambda cast: cast.name)
 def test_random_faults_break_no_rule(cast):
     assert run(1, safety_ms=40_000, cast=cast).violation is None
 

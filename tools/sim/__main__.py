@@ -11,18 +11,18 @@ from tools.sim import ideal_run, run
 from tools.sim._batch import run_seeds
 from tools.sim.faults.drawing import Fault
 from tools.sim.mirror import run as mirror_run
-from tools.sim.mirrored.casts import MIRRORED, MIRRORED_JOINS, SECOND_MIRROR_LOSS
+from tools.sim.mirrored.casts import MIRRORED
 from tools.sim.placement import run as placement_run
 from tools.sim.postgres.world import CAST
 from tools.sim.standby import run as standby_run
 from tools.sim.standby.growth import GROWTH
 from tools.sim.standby.joins import JOINS
 from tools.sim.standby.second_loss import SECOND_LOSS, SECOND_STREAM_LOSS
-from tools.sim.standby.witness import WITH_SNAPSHOTS, WITH_STREAMS
+from tools.sim.standby.witness import WITH_MIRRORS, WITH_STREAMS
 
 CASTS = (
-    *(standby_run.SNAPSHOTS, JOINS, GROWTH, CAST, WITH_SNAPSHOTS, WITH_STREAMS),
-    *(SECOND_LOSS, SECOND_STREAM_LOSS, MIRRORED, MIRRORED_JOINS, SECOND_MIRROR_LOSS),
+    *(MIRRORED, JOINS, GROWTH, SECOND_LOSS, WITH_MIRRORS),
+    *(CAST, SECOND_STREAM_LOSS, WITH_STREAMS),
 )
 
 PROGRESS_EVERY_S = 60
@@ -129,13 +129,12 @@ def parser() -> argparse.ArgumentParser:
         "--world",
         choices=("bare", "whole", "ideal", *(cast.name for cast in CASTS), "placement", "mirror"),
         help="bare: only managers; whole: also agents and tasks; ideal: no consensus; "
-        "standby: volumes with standby copies; joins: their sets become one; "
+        "mirrored: volume groups with standbys; joins: they become one; "
         "growth: they begin without a copy; "
         "second-loss, second-loss-postgres: a new primary is lost too; "
         "witness, witness-postgres: two servers and a distant witness; "
         "postgres: a database that streams; placement: full nodes, moves and priorities; "
-        "mirror: the protocol that mirrors an image; "
-        "mirrored, joins-mirrored, second-loss-mirrored: whole clusters with that protocol "
+        "mirror: the protocol that mirrors an image "
         "(default: bare or whole, by chance)",
     )
     parser.add_argument(

@@ -39,8 +39,8 @@ COMPUTING = tuple(
 WORLDS = {
     "ideal": ("--world", "ideal"),
     "mixed": (),  # each seed draws a bare or a whole world
-    "standby": ("--world", "standby", "--ms", "40000"),
-    "joins": ("--world", "joins", "--ms", "40000"),
+    "mirrored": ("--world", "mirrored", "--ms", "60000"),
+    "joins": ("--world", "joins", "--ms", "60000"),
     "growth": ("--world", "growth", "--ms", "60000"),
     "second-loss": ("--world", "second-loss", "--ms", "70000"),
     "second-loss-postgres": ("--world", "second-loss-postgres", "--ms", "70000"),
@@ -49,9 +49,6 @@ WORLDS = {
     "witness-postgres": ("--world", "witness-postgres", "--ms", "40000"),
     "placement": ("--world", "placement"),
     "mirror": ("--world", "mirror"),
-    "mirrored": ("--world", "mirrored", "--ms", "60000"),
-    "joins-mirrored": ("--world", "joins-mirrored", "--ms", "60000"),
-    "second-loss-mirrored": ("--world", "second-loss-mirrored", "--ms", "70000"),
 }
 
 CHECKS = (
@@ -126,8 +123,8 @@ def host_tests(markers: str) -> Part:
 def everything(run: Run) -> None:
     """Run what CI demands. There are more test processes than cores, since many tests wait."""
     computing, others = local_tests("-m", f"not ({ALONE}) and {IN_CI}")
-    seeds = {"ideal": 2, "mixed": 2, "standby": 4, "joins": 2, "postgres": 4, "placement": 40}
-    seeds |= {"mirror": 40, "mirrored": 3}
+    seeds = {"ideal": 2, "mixed": 2, "mirrored": 5, "joins": 1, "postgres": 4, "placement": 40}
+    seeds |= {"mirror": 40}
     with run.beside(computing, *starmap(simulator, seeds.items())):
         with run.beside(*CHECKS):
             run.do(PACKAGES)
@@ -140,10 +137,9 @@ def long_stages() -> list[Stage]:
     """Return the parts with the further seeds and sizes."""
     examples = ("--hypothesis-profile", "long", "-m", f"(long or hypothesis) and not ({ALONE})")
     computing, others = local_tests(*examples)
-    seeds = {"ideal": 100, "mixed": 120, "standby": 1_000, "joins": 300, "postgres": 1_000}
+    seeds = {"ideal": 100, "mixed": 120, "mirrored": 1_500, "joins": 300, "postgres": 1_000}
     seeds |= {"growth": 200, "witness": 150, "witness-postgres": 150, "placement": 1_000}
     seeds |= {"second-loss": 150, "second-loss-postgres": 50, "mirror": 1_000}
-    seeds |= {"mirrored": 1_000, "joins-mirrored": 150, "second-loss-mirrored": 150}
     tests = {"computing": computing, "local": others, "hosts": host_tests("long")}
     tests |= {f"sim-{world}": simulator(world, count) for world, count in seeds.items()}
     chaos = Part("long-chaos", ("-m", "tools.chaos", "--minutes", "10"))

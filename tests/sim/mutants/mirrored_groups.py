@@ -2,11 +2,9 @@
 
 from attrs import evolve
 
-from meshswarm.control.standby import takeovers as control
 from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.mirrored import copies, primaries
 from meshswarm.features.standby.agent.mirrored.primaries import MirrorPrimaries
-from meshswarm.features.standby.agent.promises import Promises
 from meshswarm.features.standby.mirror import frames
 from meshswarm.features.standby.mirror.standby import StandbySide
 from meshswarm.model.standby import VolumeGroup
@@ -44,12 +42,6 @@ def loses_without_consent(patch):
 def understates_the_loss(patch):
     """A withdrawn copy is said to lack one millisecond."""
     patch.setattr(takeovers, "_lacks_ms", lambda *_: 1)
-
-
-def switches_without_waiting(patch):
-    """Neither the leader nor the standby waits for the end of the lease."""
-    patch.setattr(control, "patience_ms", lambda view, row, policy: 0)
-    patch.setattr(Promises, "binding_ms", lambda promises, group_id: 0)
 
 
 def skips_a_write(patch):

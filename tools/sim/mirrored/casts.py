@@ -1,4 +1,4 @@
-"""Add the users and faults that only mirrored groups have, and name the worlds."""
+"""Add the users and faults that only mirrored groups have, and name the world."""
 
 from attrs import evolve
 
@@ -9,11 +9,9 @@ from meshswarm.store.lookups.standby import failback_of, sorted_groups
 from meshswarm.store.topics.standby import DropSnapshot, ReturnVolumeGroup
 from meshswarm.store.view import View
 from tools.sim.mirrored.world import MirroredWorld
-from tools.sim.standby.faults import Fault, SynchronousFaults
+from tools.sim.standby.faults import Fault, StandbyFaults
 from tools.sim.standby.hosts import StandbyHost
-from tools.sim.standby.joins import JoiningUser
 from tools.sim.standby.run import Cast
-from tools.sim.standby.second_loss import SecondLosses
 from tools.sim.standby.users import StandbyUser
 
 
@@ -42,7 +40,7 @@ class MirrorUser(StandbyUser):
         return super()._wish(view)
 
 
-class MirrorFaults(SynchronousFaults):
+class MirrorFaults(StandbyFaults):
     """Also kills mirror processes, and stalls their links."""
 
     _world: MirroredWorld
@@ -76,10 +74,4 @@ class MirrorFaults(SynchronousFaults):
             self._world.overlay.stalled.discard(host.id)
 
 
-class SecondMirrorLosses(SecondLosses, MirrorFaults):
-    """Loses the new primary of a mirrored group."""
-
-
 MIRRORED = Cast("mirrored", MirroredWorld, MirrorUser, MirrorFaults)
-MIRRORED_JOINS = Cast("joins-mirrored", MirroredWorld, JoiningUser, MirrorFaults)
-SECOND_MIRROR_LOSS = Cast("second-loss-mirrored", MirroredWorld, MirrorUser, SecondMirrorLosses)

@@ -9,26 +9,17 @@ from meshswarm.forecast.trace import Trace
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.standby import RETAINED_PREFIX, Switch, TakeoverKind, VolumeGroup
 from meshswarm.store.lookups.mirrors import may_go_alone
-from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
 from meshswarm.store.view import Key, Table, View
 from tools.sim.mirror.disk import SimImage
 from tools.sim.mirrored.journal import Journal
 from tools.sim.mirrored.process import LiveMount, MirroredHost
 from tools.sim.standby.hosts import StandbyHost
-from tools.sim.standby.ledger import Ledger
+from tools.sim.standby.ledger import Ledger, has_all
 from tools.sim.standby.storage import Data
-
-HANG_MS = 3_000
-"""The longest time between two answered flushes of a volume in a cluster at rest."""
-
-
-def has_all(data: Data, writes: Data) -> bool:
-    """Return whether each volume begins with these writes."""
-    return all(data.get(name, ())[: len(first)] == first for name, first in writes.items())
 
 
 class MirrorLedger(Ledger):
-    """A volume may have more writes than were synced, but never fewer. `confirmed` has those."""
+    """The ledger of mirrored groups. A write is confirmed once its flush is answered."""
 
     def __init__(self, hosts: Mapping[NodeId, StandbyHost], trace: Trace) -> None:
         super().__init__(hosts, trace)
@@ -38,6 +29,8 @@ class MirrorLedger(Ledger):
         """The mount with which each task has started, by the task and the volume."""
         self.unheard: set[tuple[str, int]] = set()
         """The writes of tasks that were cut off. A stated loss need not cover them."""
+        self._asked: dict[tuple[str, str], Data] = {}
+        """The synced writes at the time when a user asked for each kept snapshot."""
         self._synced_ms: dict[int, int] = {}
         """When each write was synced."""
         self._successors: dict[tuple[str, int], Data] = {}
@@ -60,9 +53,6 @@ class MirrorLedger(Ledger):
         store = self.pools[node_id].stores.get(group_id)
         return self._read(node_id, store.images.get(name) if store else None)
 
-    def _synced(self, row: VolumeGroup) -> Data:
-        return {name: self.confirmed.get(name, ()) for name in row.names}
-
     def copies_on(self, host: StandbyHost) -> Iterable[Data]:
         """Return the host's images."""
         return [self._data(host.id, group_id) for group_id in self.pools[host.id].stores]
@@ -74,22 +64,6 @@ class MirrorLedger(Ledger):
         if (mount := self.mounts.get((task_id, name))) is None:
             return None if name in host.storage.shown else host.storage.plain
         return None if mount.has_failed else mount.data
-
-    def check_answering(self) -> dict[str, StandbyHost]:
-        """Check the tasks that clients can reach. Return the host that answers for each volume."""
-        found: dict[str, StandbyHost] = {}
-        for host in self._hosts.values():
-            for task_id, name in (
-                (x, name) for x in host.answering() for name in host.volumes_of(x)
-            ):
-                row = groups_by_volume(self.view).get(name)
-                if host.id != (other := row.primary if row else found.get(name, host).id):
-                    raise Violation(f"two copies of {name} can answer: on {host.id} and {other}")
-                if (place := self.place_of(host, task_id, name)) is not None:
-                    if not has_all(place, {name: self.confirmed.get(name, ())}):
-                        raise Violation(f"{name} answers on {host.id} without synced writes")
-                    found[name] = host
-        return found
 
     def flushed(self, mount: LiveMount, data: Data) -> None:
         """Note an answered flush. It may come from a primary that has been replaced."""
@@ -112,10 +86,6 @@ class MirrorLedger(Ledger):
                 self.confirmed[name] = (*self.confirmed.get(name, ()), *new)
             self._check_synchronous(row)
 
-    def lost_power(self, host: StandbyHost) -> None:
-        """Forget nothing, and check what the power cut has left."""
-        self.copies_on(host)
-
     # --- the log ----------------------------------------------------------------------------------
 
     def entry(self, before: View, after: View, changed: frozenset[Key]) -> None:
@@ -125,6 +95,8 @@ class MirrorLedger(Ledger):
             if (row := after.volume_sets.get(key)) is not None:
                 assert row.mirror is not None, f"{row.title} is not mirrored"
                 self._check_synchronous(row)
+                for kept in row.kept:
+                    self._asked.setdefault((row.id, kept.name), dict(self.confirmed))
                 self._stranded |= {(row.id, snapshot.name) for snapshot in row.stranded}
 
     def _check_synchronous(self, row: VolumeGroup) -> None:
@@ -136,9 +108,7 @@ class MirrorLedger(Ledger):
         kind = switch.kind.value if switch.lost_ms == 0 else "with a loss"
         kind = "failback" if new.base.startswith(RETAINED_PREFIX) else kind
         self._trace.log(f"takeover ({kind})", f"{new.title}: {switch}")
-        source, synced = self._hosts[old.primary], self._synced(old)
-        if any(old.volumes.intersection(source.volumes_of(x)) for x in source.answering()):
-            raise Violation(f"two copies of {new.title} can answer: {source.id} is not fenced")
+        now_ms, synced = self._hosts[old.primary].clock.now_ms, self._synced(old)
         is_restore = switch.kind is TakeoverKind.RESTORE
         base = self._earlier_data(new) if is_restore else self._data(new.primary, new.id)
         if not is_restore and switch.lost_ms == 0:
@@ -148,7 +118,7 @@ class MirrorLedger(Ledger):
             return
         if not is_restore:
             self._check_allowed(old, switch, base)
-        self._restored_ms[old.id] = source.clock.now_ms if is_restore else 0
+        self._restored_ms[old.id] = now_ms if is_restore else 0
         # No task writes before its epoch is set up, and a restore may not have happened by then.
         is_unused = old.started_epoch < old.epoch and (old.id, old.epoch - 1) in self._owed
         self._owed[old.id, old.epoch] = {} if is_unused else synced
@@ -203,8 +173,3 @@ class MirrorLedger(Ledger):
                     yield from [f"{node_id} has a copy of {group_id}"] if store.images else ()
                 elif {*snapshots_in(store.images)} != {kept.position for kept in row.kept}:
                     yield f"{node_id} has other snapshots than {row.title}"
-        now_ms = next(iter(self._hosts.values())).clock.now_ms
-        served = {name for row in sorted_groups(self.view) if row.services for name in row.names}
-        for name in sorted(served):
-            if max(self.confirmed.get(name, ()), default=0) < now_ms - HANG_MS:
-                yield f"the flushes of {name} hang"

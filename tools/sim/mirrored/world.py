@@ -7,14 +7,13 @@ from functools import partial
 from meshswarm.agent.task_record import Exit, Start
 from meshswarm.features.standby.agent.mirror.messages import VolumeState
 from meshswarm.features.standby.agent.mirrored.mirrors import Mirrors
-from meshswarm.forecast.clock import EventLoop, Violation
+from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import Host, Shape
 from meshswarm.forecast.ideal_agent import Verb
 from meshswarm.forecast.trace import Listener
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.network import Wire
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import PoolFacts
 from tools.sim.endpoint import SimEndpoint
 from tools.sim.mirrored.ledger import MirrorLedger
 from tools.sim.mirrored.pool import SimMirrors
@@ -22,7 +21,7 @@ from tools.sim.mirrored.process import LiveMount, MirroredHost, Overlay
 from tools.sim.network import Destination
 from tools.sim.process import Process, SharedParts
 from tools.sim.standby.hosts import StandbyHost
-from tools.sim.standby.world import WRITE_MS, StandbyWorld
+from tools.sim.standby.world import StandbyWorld
 
 SYNCED_SHARE = 0.7
 """The share of the writes that a flush follows."""
@@ -41,7 +40,6 @@ class MirroredWorld(StandbyWorld):
 
     def _host(self, name: str) -> Host:
         host = self.standby_hosts[super()._host(name).id]
-        host.storage.facts = PoolFacts(mirror_obstacle="")
         host.wire = Wire(address=f"192.168.0.{len(self.standby_hosts)}", pool="10.32.0.0/12")
         return host
 
@@ -61,7 +59,6 @@ class MirroredWorld(StandbyWorld):
     def _new_process(
         self, host: Host, loop: EventLoop, failed: Callable[[Exception], None]
     ) -> Process:
-        self.overlay.hosts[host.id].is_on = True
         process = super()._new_process(host, loop, failed)
         if self._notices_cuts and (primaries := self.keepers[host.id]._mirrored):
             primaries.is_cut_off = partial(self._is_cut_off, host.id)
@@ -72,11 +69,17 @@ class MirroredWorld(StandbyWorld):
         up = [node.id for node in nodes if node.id != node_id and node.state is not NodeState.DOWN]
         return len(up) > 1 and all(self.overlay.is_cut(node_id, other) for other in up)
 
+    def start(self, node_id: NodeId) -> None:
+        """Start the node's process, and its host if that is off."""
+        self.overlay.hosts[node_id].is_on = True
+        super().start(node_id)
+
     def kill(self, node_id: NodeId, *, power: bool = False) -> None:
         """End the node's process. With `power`, its mirror process ends too."""
         if power:
             self.overlay.hosts[node_id].is_on = False
             self.overlay.hosts[node_id].kill(power=True)
+            self.ledger.copies_on(self.standby_hosts[node_id])  # checks what the cut has left
         super().kill(node_id, power=power)
 
     def carrying_out(self, node_id: NodeId, task_id: TaskId, step: Verb) -> None:
@@ -101,7 +104,6 @@ class MirroredWorld(StandbyWorld):
         """Let each task write, also one that is cut off. A task waits for its last flush."""
         ledger, written = self.ledger, dict[LiveMount, None]()
         for host in self.standby_hosts.values():
-            host.end_overdue()
             places = {
                 name: (ledger.place_of(host, task_id, name), ledger.mounts.get((task_id, name)))
                 for task_id in host.running()
@@ -119,7 +121,4 @@ class MirroredWorld(StandbyWorld):
                         written[mount] = None
         for mount in written:
             mount.commit((lambda _: None) if self.rng.random() < SYNCED_SHARE else None)
-        answering = ledger.check_answering()
-        if ledger.is_gentle and (silent := sorted(ledger.confirmed.keys() - answering)):
-            raise Violation(f"{silent[0]} does not answer, although the faults are harmless")
-        self.clock.after(WRITE_MS, self._write)
+        ledger.check_answering()

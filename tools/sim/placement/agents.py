@@ -11,11 +11,13 @@ from meshswarm.model.standby import CopyState, Standby, VolumeGroup, snapshot_na
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState, TaskStatus
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.commands import Command, ReportTasks, TaskReport
+from meshswarm.store.lookups.mirrors import refuses_epoch
 from meshswarm.store.lookups.standby import is_candidate, members_of, sorted_groups, volume_group_of
 from meshswarm.store.lookups.volume_transfers import specs_moved_by, tasks_using, unfinished
 from meshswarm.store.topics.standby import (
     GroupReport,
     ReportDropped,
+    ReportMirror,
     ReportPrimary,
     ReportStandby,
     ReportStartCheck,
@@ -115,9 +117,10 @@ class Agents:
     def _of_volume_group(self, row: VolumeGroup) -> Iterator[GroupReport]:
         yield from (ReportDropped(id=row.id, node_id=node_id) for node_id in row.dropped)
         yield from self._start_checks(row)
-        takeover, last = row.takeover, snapshot_name(row.revision, 1, 0)
+        takeover, last = row.takeover, snapshot_name(row.revision, row.epoch, 0)
         report = ReportPrimary(id=row.id, node_id=row.primary, revision=row.revision)
-        if takeover and takeover.is_stopped and not takeover.snapshot and not row.is_lost:
+        is_leaving = takeover and takeover.is_stopped and not takeover.snapshot and not row.is_lost
+        if takeover and is_leaving and (row.policy.streams or takeover.target in row.synchronous):
             yield evolve(report, takeover=takeover.number, snapshot=last)
         elif not row.is_ready and not row.is_ended and not self._is_used(row, *row.changes):
             yield report
@@ -125,6 +128,16 @@ class Agents:
             yield from self._of_standby(row, standby, last)
         if row.policy.streams and row.is_ready and not takeover and self._is_used(row, *row.names):
             yield from self._of_stream(row)
+        is_open = row.is_ready and not refuses_epoch(row)
+        if row.mirror and is_open and (able := self._in_sync(row)) != row.synchronous:
+            yield ReportMirror(
+                id=row.id, node_id=row.primary, round=row.mirror.round, synchronous=able
+            )
+
+    def _in_sync(self, row: VolumeGroup) -> tuple[NodeId, ...]:
+        """Return the standbys that are on, and have a complete copy."""
+        complete = (x.node_id for x in row.standbys if x.state is not CopyState.COPYING)
+        return tuple(node_id for node_id in complete if node_id not in self._cluster.off_since)
 
     def _start_checks(self, row: VolumeGroup) -> Iterator[ReportStartCheck]:
         view = self._cluster.view
@@ -150,8 +163,7 @@ class Agents:
             silent_ms = self._cluster.now_ms - takeover.last_seen_ms
             is_free = self._has_taken((row.id, takeover.number), binding_of(row) - silent_ms)
             if is_free and standby.offer is None and not is_copying:
-                report = evolve(report, age_ms=silent_ms, silent_ms=silent_ms)
-                yield evolve(report, takeover=takeover.number, snapshot=last)
+                yield evolve(report, takeover=takeover.number, snapshot=last, silent_ms=silent_ms)
         elif row.primary in off or not row.is_ready:
             return
         elif (
@@ -161,20 +173,14 @@ class Agents:
             and not standby.offer
         ):
             yield evolve(report, takeover=takeover.number, snapshot=takeover.snapshot)
-        elif row.policy.streams and not (is_copying and self._is_used(row, *row.names)):
-            return
-        elif standby.state is not CopyState.WHOLE:
+        elif is_copying and (not row.policy.streams or self._is_used(row, *row.names)):
             work = (row.id, standby.node_id, standby.since_ms)
             if self._has_taken(work, self._copy_ms):
                 yield evolve(report, state=CopyState.WHOLE)
 
     def _of_stream(self, row: VolumeGroup) -> Iterator[ReportSync]:
         """Name the synchronous standby: the one that the leader wants, or else any that follows."""
-        stream, off = row.stream, self._cluster.off_since
-        complete = (
-            standby.node_id for standby in row.standbys if standby.state is not CopyState.COPYING
-        )
-        able = [node_id for node_id in complete if node_id not in off]
+        stream, able = row.stream, self._in_sync(row)
         sync = next(
             (node_id for node_id in (stream.candidate, stream.sync, *able) if node_id in able), None
         )

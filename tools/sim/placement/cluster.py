@@ -7,6 +7,7 @@ from meshswarm.control.nodes.liveness import Liveness, LivenessPolicy
 from meshswarm.control.pass_state import Kept
 from meshswarm.forecast.clock import Violation
 from meshswarm.ids import Index, NodeId, Term
+from meshswarm.model.network import Wire
 from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import RuntimeKind
@@ -59,7 +60,8 @@ class Cluster:
             arch="amd64",
             resources=Resources(nano_cpus=4 * 10**9, memory_bytes=self.hosts[node_id].gib * GIB),
             runtimes=(RuntimeKind.DOCKER,),
-            volume_pool=PoolFacts(),
+            volume_pool=PoolFacts(mirror_obstacle=""),
+            wire=Wire(address=f"192.168.0.{[*self.hosts].index(node_id) + 1}", pool="10.32.0.0/12"),
         )
         command = RegisterNode(
             node_id=node_id,

@@ -6,7 +6,7 @@ from attrs import evolve
 
 from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.features.standby.synchrony import Link
-from meshswarm.forecast.clock import EventLoop, Violation
+from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import Host, Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.ids import NodeId
@@ -14,11 +14,11 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import StandbyPolicy
 from tools.sim.postgres.ledger import StreamLedger
 from tools.sim.postgres.servers import VOLUME, Postgres, Running, SimServers
-from tools.sim.standby.faults import Fault, SynchronousFaults
+from tools.sim.standby.faults import Fault, StandbyFaults
 from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.run import Cast
 from tools.sim.standby.users import StandbyUser
-from tools.sim.standby.world import WRITE_MS, StandbyWorld
+from tools.sim.standby.world import StandbyWorld
 
 
 class StreamWorld(StandbyWorld):
@@ -50,16 +50,11 @@ class StreamWorld(StandbyWorld):
             self.postgres[node_id].following.clear()
 
     def _write(self) -> None:
-        for host in self.standby_hosts.values():
-            host.end_overdue()
         if (serving := self.ledger.check_answering().get(VOLUME)) is not None:
             data = serving.storage.place_of(VOLUME)
-            data[VOLUME] += (self.clock.now_ms,)
+            data[VOLUME] = (*data.get(VOLUME, ()), self.clock.now_ms)
             server = self.postgres[serving.id].server()
             self.ledger.confirm(data[VOLUME][: self._stream(serving, server) if server else None])
-        elif self.ledger.is_gentle:
-            raise Violation(f"{VOLUME} does not answer, although the faults are harmless")
-        self.clock.after(WRITE_MS, self._write)
 
     def _stream(self, host: StandbyHost, server: Running) -> int:
         """Send WAL to the copies. Return the position up to which commits are confirmed."""
@@ -96,7 +91,7 @@ class StreamUser(StandbyUser):
         return {"db": evolve(spec, task=evolve(spec.task, mounts=spec.task.mounts[:1]))}
 
 
-class StreamFaults(SynchronousFaults):
+class StreamFaults(StandbyFaults):
     """Also stalls and damages copies."""
 
     _world: StreamWorld

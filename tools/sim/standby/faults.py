@@ -22,6 +22,9 @@ from tools.sim.standby.world import StandbyWorld
 RESTART_MS = 15_000
 """The time that a node asks for when it announces a restart."""
 
+BLIP_MS, STOP_MS = 3_000, RESTART_MS // 2
+"""The longest cut, and the longest stop of a node, that must have no effect."""
+
 SHUTDOWN_MS = 15_000
 """How long a host that shuts down waits for its volume groups to leave."""
 
@@ -39,9 +42,6 @@ Fault = Callable[[StandbyHost, int], Coro[None]]
 
 class StandbyFaults:
     """Makes faults until `calm` is called."""
-
-    BLIP_MS, STOP_MS = 4_000, 3 * RESTART_MS
-    """The longest cut, and the longest stop of a node, that must have no effect."""
 
     def __init__(self, world: StandbyWorld, *, is_gentle: bool) -> None:
         self._world, self._rng, self._loop = world, world.rng, EventLoop(world.clock)
@@ -84,9 +84,9 @@ class StandbyFaults:
 
     async def _gently(self) -> None:
         rng = self._rng
-        kinds: list[tuple[Fault, int]] = [(self.elect, 1), (self.stop, self.STOP_MS)]
+        kinds: list[tuple[Fault, int]] = [(self.elect, 1), (self.stop, STOP_MS)]
         kinds += [
-            (fault, self.BLIP_MS) for fault in (self.isolate, self.one_way, self.kill, self.freeze)
+            (fault, BLIP_MS) for fault in (self.isolate, self.one_way, self.kill, self.freeze)
         ]
         kinds += [(self.lose_majority, 30_000)] * 3
         while True:
@@ -95,12 +95,13 @@ class StandbyFaults:
             await self._loop.sleep(HEALING_MS + rng.randrange(2_000))
 
     def _victim(self) -> StandbyHost:
-        """Return a host, most often the primary of a volume group."""
-        primaries = [row.primary for row in sorted_groups(self._world.ledger.view)]
-        is_aimed = primaries and self._rng.random() < 0.8
-        return self._world.standby_hosts[
-            self._rng.choice(primaries if is_aimed else [*self._world.hosts])
-        ]
+        """Return a host: most often the primary of a volume group, or else a standby."""
+        rng, rows = self._rng, sorted_groups(self._world.ledger.view)
+        copies = [standby.node_id for row in rows for standby in row.standbys]
+        if copies and rng.random() < 0.4:
+            return self._world.standby_hosts[rng.choice(copies)]
+        aimed = [row.primary for row in rows] if rng.random() < 0.8 else []
+        return self._world.standby_hosts[rng.choice(aimed or [*self._world.hosts])]
 
     async def _make(self, fault: Fault, host: StandbyHost, lasts_ms: int) -> None:
         world, name = self._world, fault.__name__.replace("_", " ")
@@ -177,7 +178,7 @@ class StandbyFaults:
     async def elect(self, host: StandbyHost, lasts_ms: int) -> None:
         """Kill the leader's process for a moment."""
         for leader in [manager for manager in self._world.managers() if manager.leads]:
-            await self.kill(self._world.standby_hosts[leader.id], self._rng.randrange(self.BLIP_MS))
+            await self.kill(self._world.standby_hosts[leader.id], self._rng.randrange(BLIP_MS))
 
     async def set_clock(self, host: StandbyHost, lasts_ms: int) -> None:
         """Let the host's wall clock jump, and run at another speed."""
@@ -261,7 +262,7 @@ class StandbyFaults:
         first, *others = managers = [NodeId(manager_id) for manager_id in world.shape.manager_ids]
         if others:
             await self._cut(_both_ways(managers, managers), lasts_ms, only_mesh=True)
-        elif world.standby_hosts[first].storage.facts.obstacle:
+        elif not world.standby_hosts[first].storage.has_pool:
             await self.power(world.standby_hosts[first], lasts_ms)
 
     async def clog(self, host: StandbyHost, lasts_ms: int) -> None:
@@ -287,19 +288,6 @@ class StandbyFaults:
             await self._loop.sleep(lasts_ms)
         finally:
             network.weather = Weather()
-
-
-class SynchronousFaults(StandbyFaults):
-    """Faults for groups with the short lease. They hit a standby as often as the primary."""
-
-    BLIP_MS, STOP_MS = 3_000, RESTART_MS // 2
-
-    def _victim(self) -> StandbyHost:
-        rows = sorted_groups(self._world.ledger.view)
-        copies = [standby.node_id for row in rows for standby in row.standbys]
-        if copies and self._rng.random() < 0.4:
-            return self._world.standby_hosts[self._rng.choice(copies)]
-        return super()._victim()
 
 
 def _both_ways(some: Iterable[str], others: Collection[str]) -> set[tuple[str, str]]:

@@ -4,18 +4,16 @@ import random
 
 from meshswarm.forecast.hosts import Shape
 from meshswarm.forecast.trace import Listener
-from meshswarm.model.standby import PoolFacts
 from meshswarm.store.lookups.standby import sorted_groups
-from tools.sim.standby.faults import HEALING_MS, Fault, StandbyFaults
+from tools.sim.mirrored.casts import MirrorFaults, MirrorUser
+from tools.sim.mirrored.world import MirroredWorld
+from tools.sim.standby.faults import HEALING_MS, Fault
 from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.run import Cast
-from tools.sim.standby.users import StandbyUser
-from tools.sim.standby.world import StandbyWorld
-
-NO_POOL = PoolFacts(obstacle="it lacks btrfs", stream_obstacle="it lacks btrfs")
+from tools.sim.standby.storage import NO_POOL, POOL
 
 
-class GrowingWorld(StandbyWorld):
+class GrowingWorld(MirroredWorld):
     """A world in which only the last host has a volume pool at first."""
 
     def __init__(self, rng: random.Random, shape: Shape, listener: Listener | None = None) -> None:
@@ -24,7 +22,7 @@ class GrowingWorld(StandbyWorld):
             host.storage.facts = NO_POOL
 
 
-class GrowthFaults(StandbyFaults):
+class GrowthFaults(MirrorFaults):
     """Strikes the primary before it has a standby, and again as soon as the first copy exists."""
 
     async def _gently(self) -> None:
@@ -50,18 +48,17 @@ class GrowthFaults(StandbyFaults):
         await super()._harshly()
 
     def _copied_primary(self) -> StandbyHost | None:
-        hosts = self._world.standby_hosts
-        for row in sorted_groups(self._world.ledger.view):
-            if any(
-                hosts[standby.node_id].storage.snapshots.get(row.id) for standby in row.standbys
-            ):
+        hosts, ledger = self._world.standby_hosts, self._world.ledger
+        for row in sorted_groups(ledger.view):
+            copies = (data for x in row.standbys for data in ledger.copies_on(hosts[x.node_id]))
+            if any(not row.volumes.isdisjoint(data) for data in copies):
                 return hosts[row.primary]
         return None
 
     def _give_pools(self) -> None:
         for host in self._world.standby_hosts.values():
-            if host.storage.facts == NO_POOL:
-                host.storage.facts = PoolFacts()
+            if not host.storage.has_pool:
+                host.storage.facts = POOL
                 self._describe(host, "")
 
     def calm(self) -> None:
@@ -72,4 +69,4 @@ class GrowthFaults(StandbyFaults):
         super().calm()
 
 
-GROWTH = Cast("growth", GrowingWorld, StandbyUser, GrowthFaults, ((1, 0), (1, 1), (3, 0), (3, 0)))
+GROWTH = Cast("growth", GrowingWorld, MirrorUser, GrowthFaults, ((1, 0), (1, 1), (3, 0), (3, 0)))

@@ -12,7 +12,8 @@ from meshswarm.store.commands import Command, PutService, RestartService
 from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
 from meshswarm.store.topics.standby import DropSnapshot
 from meshswarm.store.view import View
-from tools.sim.standby.faults import StandbyFaults
+from tools.sim.mirrored.casts import MirrorFaults
+from tools.sim.mirrored.world import MirroredWorld
 from tools.sim.standby.run import Cast
 from tools.sim.standby.users import StandbyUser
 from tools.sim.standby.world import StandbyWorld
@@ -79,4 +80,4 @@ class JoiningUser(StandbyUser):
             yield f"{sorted(self._joined)} have several sets"
 
 
-JOINS = Cast("joins", StandbyWorld, JoiningUser, StandbyFaults)
+JOINS = Cast("joins", MirroredWorld, JoiningUser, MirrorFaults)

@@ -11,11 +11,11 @@ from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.forecast.clock import Violation, describe
 from meshswarm.forecast.hosts import Shape
 from meshswarm.forecast.trace import Listener
-from meshswarm.model.standby import PoolFacts
 from meshswarm.store.lookups.standby import groups_by_volume
 from tools.sim.checkers.control import slot_faults
 from tools.sim.run import SAFETY_MS, STEP_MS, Result, result_of
 from tools.sim.standby.faults import StandbyFaults
+from tools.sim.standby.storage import NO_POOL
 from tools.sim.standby.users import StandbyUser
 from tools.sim.standby.verdicts import Verdicts
 from tools.sim.standby.world import StandbyWorld
@@ -43,15 +43,12 @@ class Cast(NamedTuple):
     sizes: tuple[tuple[int, int], ...] = SIZES
 
 
-SNAPSHOTS = Cast("standby", StandbyWorld, StandbyUser, StandbyFaults)
-
-
 def run(
     seed: int,
     *,
+    cast: Cast,
     safety_ms: int = SAFETY_MS,
     listener: Listener | None = None,
-    cast: Cast = SNAPSHOTS,
 ) -> Result:
     """Run a seed with `safety_ms` of faults, and return the result."""
     rng = random.Random(f"{cast.name} {seed}")
@@ -75,7 +72,7 @@ def _all_phases(world: StandbyWorld, safety_ms: int, cast: Cast) -> int:
     is_gentle, (first, *others) = world.rng.random() < GENTLE_SHARE, world.standby_hosts.values()
     has_spare = world.shape.managers == 1 and len(others) > 1
     if has_spare and world.rng.random() < (0.9 if len(others) > 2 else 0.7):
-        first.storage.facts = PoolFacts(obstacle="it is not root", stream_obstacle="it is not root")
+        first.storage.facts = NO_POOL
     world.trace.log("gentle world" if is_gentle else "harsh world", " ".join(world.hosts))
     user, verdicts = cast.user(world), Verdicts(world)
     _await_whole(world, user, verdicts)

@@ -2,11 +2,11 @@
 
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.store.lookups.standby import sorted_groups
+from tools.sim.mirrored.casts import MirrorFaults, MirrorUser
+from tools.sim.mirrored.world import MirroredWorld
 from tools.sim.postgres.world import StreamFaults, StreamUser, StreamWorld
 from tools.sim.standby.faults import StandbyFaults
 from tools.sim.standby.run import Cast
-from tools.sim.standby.users import StandbyUser
-from tools.sim.standby.world import StandbyWorld
 
 STUCK_SHARE = 0.5
 """The share of the episodes in which no standby can store a copy of the new primary's data."""
@@ -63,9 +63,13 @@ class SecondLosses(StandbyFaults):
                 storage.is_broken = False
 
 
+class SecondMirrorLosses(SecondLosses, MirrorFaults):
+    """Loses the new primary of a mirrored group."""
+
+
 class SecondStreamLosses(SecondLosses, StreamFaults):
     """The same for a database that streams its WAL."""
 
 
-SECOND_LOSS = Cast("second-loss", StandbyWorld, StandbyUser, SecondLosses)
+SECOND_LOSS = Cast("second-loss", MirroredWorld, MirrorUser, SecondMirrorLosses)
 SECOND_STREAM_LOSS = Cast("second-loss-postgres", StreamWorld, StreamUser, SecondStreamLosses)

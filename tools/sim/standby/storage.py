@@ -1,9 +1,7 @@
 """Replace a node's volume pool. The content of a volume is the list of its writes."""
 
-import json
 import random
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Collection
 
 from attrs import Factory, define
 
@@ -25,6 +23,9 @@ CALL_MS, SLOW_MS = 40, 3_000
 FAILING_SHARE = 0.5
 """The share of the changes that a failing pool refuses."""
 
+POOL = PoolFacts(mirror_obstacle="")
+NO_POOL = PoolFacts(**dict.fromkeys(("obstacle", "stream_obstacle", "mirror_obstacle"), "no root"))
+
 
 @define(eq=False)
 class Live:
@@ -45,7 +46,7 @@ class Live:
 class Storage:
     """The volumes and the pool of one host. They outlive its node and its boots."""
 
-    facts: PoolFacts = PoolFacts()
+    facts: PoolFacts = POOL
     plain: Data = Factory(dict)
     """The volumes that the engine keeps itself."""
     shown: dict[str, str] = Factory(dict)
@@ -59,6 +60,11 @@ class Storage:
     is_failing: bool = False
     is_broken: bool = False
     """Whether the pool refuses every change. Its tasks write on, which is the worst case."""
+
+    @property
+    def has_pool(self) -> bool:
+        """Whether the host can keep volume groups."""
+        return not self.facts.mirror_obstacle
 
     def place_of(self, volume: str) -> Data:
         """Return the data that a task changes by writing to this volume."""
@@ -187,14 +193,6 @@ class SimPool(SimVolumes):
             if keeps:
                 self._storage.plain[volume] = writes
 
-    async def changed(self, snapshots: Mapping[str, str]) -> set[str]:
-        """Return the volume groups whose live data differs from their snapshots."""
-        return {
-            group_id
-            for group_id, name in snapshots.items()
-            if self._live(group_id).data != self._snapshots(group_id).get(name)
-        }
-
     async def snapshot(self, group_id: str, name: str) -> None:
         """Take a snapshot, which makes the live data durable."""
         await self._work()
@@ -213,32 +211,3 @@ class SimPool(SimVolumes):
         await self._work()
         for name in snapshots:
             self._snapshots(group_id).pop(name, None)
-
-    @asynccontextmanager
-    async def sending(
-        self, group_id: str, name: str, parent: str | None
-    ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Yield a piece for each volume: how many of the parent's writes stay, and the new ones."""
-        data, known = self._snapshot(group_id, name), self._snapshot(group_id, parent)
-
-        async def pieces() -> AsyncIterator[bytes]:
-            for volume, writes in data.items():
-                await self._work()
-                old = known.get(volume, ())
-                same = len(old) if writes[: len(old)] == old else 0
-                yield json.dumps([volume, same, writes[same:]]).encode()
-
-        yield pieces()
-
-    async def receive(
-        self, group_id: str, name: str, parent: str | None, pieces: AsyncIterable[bytes]
-    ) -> None:
-        """Create a snapshot from this host's own copy of the parent, and from the pieces."""
-        known, data = self._snapshot(group_id, parent), Data()
-        async for piece in pieces:
-            volume, same, new = json.loads(piece)
-            data[volume] = (*known.get(volume, ())[:same], *new)
-        await self._work()
-        if self.facts.low_space:
-            raise Unavailable("the pool is full")
-        self._snapshots(group_id)[name] = data

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.forecast.clock import Violation
 from meshswarm.model.node import NodeRole
-from meshswarm.model.standby import StandbyPolicy
 from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
 from tools.sim.checkers.problems import Row, key_of, malformed, rows_in, troubles, unfolded
 from tools.sim.standby.hosts import StandbyHost
+from tools.sim.standby.ledger import has_all
 from tools.sim.standby.world import StandbyWorld
 
 LOOK_MS = 1_000
@@ -74,7 +74,7 @@ class Verdicts:
                     if not self._is_deaf(name):
                         yield f"{name} does not answer"
                 elif spec.standby is not None and is_promised and len(world.hosts) > 1:
-                    yield from self._unprotected(name, answering[name], spec.standby)
+                    yield from self._unprotected(name, answering[name])
 
     def _is_deaf(self, name: str) -> bool:
         """Return whether the volume's primary is heard by a host that it cannot hear.
@@ -84,26 +84,17 @@ class Verdicts:
         row, cuts = groups_by_volume(self._world.ledger.view).get(name), self._world.network.cuts
         return any(row and to == row.primary and (to, from_) not in cuts for from_, to in cuts)
 
-    def _unprotected(self, name: str, primary: StandbyHost, policy: StandbyPolicy) -> Iterator[str]:
+    def _unprotected(self, name: str, primary: StandbyHost) -> Iterator[str]:
         world = self._world
         others = [
             host for host in world.standby_hosts.values() if host is not primary and host.is_up
         ]
         if 2 * sum(host.role is NodeRole.MANAGER for host in others) <= world.shape.managers:
             yield f"no majority would be left without {primary.id}, the primary of {name}"
-        confirmed = world.ledger.confirmed.get(name, ())
-        row = groups_by_volume(world.ledger.view).get(name)
-        is_lossless = policy.streams or (row and row.mirror and not policy.allows_loss)
-        allowed_ms = 0 if is_lossless else 1_000 * policy.max_loss_s
-        held = (data for host in others for data in world.ledger.copies_on(host))
-        copies = (data[name] for data in held if name in data)
-        lacks = (
-            confirmed[len(copy) :]
-            for copy in copies
-            if copy[: len(confirmed)] == confirmed[: len(copy)]
-        )
-        if not any(not lack or lack[-1] - lack[0] < allowed_ms for lack in lacks):
-            yield f"no other host has {name} within the promised loss"
+        confirmed = {name: world.ledger.confirmed.get(name, ())}
+        copies = (data for host in others for data in world.ledger.copies_on(host))
+        if not any(name in data and has_all(data, confirmed) for data in copies):
+            yield f"no other host has the confirmed writes to {name}"
 
     def lose_a_primary(self) -> None:
         """If all is well, cut the power of a primary, expect a takeover, and follow the remedy."""

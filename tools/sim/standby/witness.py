@@ -19,14 +19,14 @@ from meshswarm.mesh.peers import Peer
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.roster import Roster
 from tools.sim.journal import CLUSTER
+from tools.sim.mirrored.casts import MirrorFaults, MirrorUser
+from tools.sim.mirrored.world import MirroredWorld
 from tools.sim.network import Weather
 from tools.sim.postgres.world import StreamFaults, StreamUser, StreamWorld
 from tools.sim.process import Process
-from tools.sim.standby.faults import StandbyFaults
-from tools.sim.standby.growth import NO_POOL
 from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.run import Cast
-from tools.sim.standby.users import StandbyUser
+from tools.sim.standby.storage import NO_POOL
 from tools.sim.standby.world import RAFT_HEARTBEAT_MS, StandbyWorld
 
 WITNESS = NodeId("m3")
@@ -92,6 +92,10 @@ class WitnessWorld(StandbyWorld):
                 raise Violation(f"the witness has led for {led_ms} ms, although {server} could")
 
 
+class WitnessMirroredWorld(WitnessWorld, MirroredWorld):
+    """Such a world with mirrored volume groups."""
+
+
 class WitnessStreamWorld(WitnessWorld, StreamWorld):
     """The same with a database that streams its WAL."""
 
@@ -144,5 +148,5 @@ class _WitnessProcess(Process):
 
 SIZES = ((3, 0), (3, 0), (3, 0), (3, 1))
 
-WITH_SNAPSHOTS = Cast("witness", WitnessWorld, StandbyUser, StandbyFaults, SIZES)
+WITH_MIRRORS = Cast("witness", WitnessMirroredWorld, MirrorUser, MirrorFaults, SIZES)
 WITH_STREAMS = Cast("witness-postgres", WitnessStreamWorld, StreamUser, StreamFaults, SIZES)

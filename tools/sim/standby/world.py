@@ -1,6 +1,7 @@
 """Join the production `GroupKeeper` to simulated nodes, and let clients write all the time."""
 
 import random
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -46,10 +47,10 @@ RAFT_HEARTBEAT_MS = 330
 """The time between a leader's heartbeats. Production's would take most of a run's time."""
 
 
-class StandbyWorld(World):
+class StandbyWorld(World, ABC):
     """A world whose nodes keep volume groups."""
 
-    LEDGER = Ledger
+    LEDGER: type[Ledger]
 
     def __init__(self, rng: random.Random, shape: Shape, listener: Listener | None = None) -> None:
         self.standby_hosts: dict[NodeId, StandbyHost] = {}
@@ -57,7 +58,7 @@ class StandbyWorld(World):
         """The agent of each node's latest process."""
         self.keepers: dict[NodeId, GroupKeeper] = {}
         super().__init__(rng, shape, listener)
-        self.clock.after(WRITE_MS, self._write)
+        self.clock.after(WRITE_MS, self._tick)
 
     def _host(self, name: str) -> Host:
         plain = super()._host(name)
@@ -96,8 +97,6 @@ class StandbyWorld(World):
         elif power:
             host.lose_power()
             (host.data_dir / "contact").unlink(missing_ok=True)
-        if power:
-            self.ledger.lost_power(host)
 
     def leave_deputy(self, host: StandbyHost) -> None:
         """End the node's process, and let a deputy stand in for it."""
@@ -107,11 +106,15 @@ class StandbyWorld(World):
         datagrams, fence = SimDatagrams(self.post, host.id, loop), SimFence(host, loop)
         loop.spawn(stand_in(charge, datagrams, fence, host.boot_ms, host.data_dir / "standby"))
 
-    def _write(self) -> None:
+    def _tick(self) -> None:
         for host in self.standby_hosts.values():
             host.end_overdue()
-        self.ledger.write(self.clock.now_ms)
-        self.clock.after(WRITE_MS, self._write)
+        self._write()
+        self.clock.after(WRITE_MS, self._tick)
+
+    @abstractmethod
+    def _write(self) -> None:
+        """Let the tasks write once, and tell the ledger."""
 
     def carrying_out(self, node_id: NodeId, task_id: TaskId, step: Verb) -> None:
         """Note a step of an agent, just before it takes effect."""
