@@ -43,7 +43,7 @@ class AgentSettings:
     volume_pool_dir: str = "/var/lib/meshswarm-volumes"
     """The folder below which the node keeps volumes that have a standby."""
     volume_pool_device: str = ""
-    """A device for these volumes; if empty, they lie in that folder's btrfs or in a file there."""
+    """A device for these volumes; if empty, they lie in that folder or in a file there."""
     volume_pool_max_bytes: int = 0
     """The size beyond which that file does not grow; 0 for no limit."""
     beat_ms: int = field(default=1_000, validator=ge(50))

@@ -61,10 +61,10 @@ class MirrorNode:
         self.name, self.folder, self.disk = name, folder / name, folder / name / "disk"
         self.disk.mkdir(parents=True)
         self.client = MirrorClient(self.folder, self.disk / "pool", name)
-        self.port = 0
+        self.port, self.device = 0, ""
 
     async def start(self) -> None:
-        assert await self.client.start(PoolLimits(SPARED_BYTES))
+        assert await self.client.start(PoolLimits(SPARED_BYTES, device=self.device))
         self.port = await self.client.listen(LOOPBACK, 0)
 
     async def group(self, group: str = GROUP) -> GroupReport:

@@ -114,7 +114,7 @@ def _mirror_obstacle(settings: Settings, node: NodeFacts) -> str | None:
     if not node.uses_docker or os.geteuid() != 0:  # only root has mirrors
         return None
     root = root_of(settings.agent.volume_pool_dir, settings.cluster.id, settings.me.id)
-    return lack_for_mirrors(agent_settings_of(settings), root)
+    return lack_for_mirrors(agent_settings_of(settings), root, settings.me.id)
 
 
 def _bare_host(tools: HostTools, environment: Mapping[str, str], limit_s: float) -> HostFacts:

@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 from attrs import evolve
-from meshswarm.features.standby.agent.primaries import Primaries
 
 from meshswarm.agent.fence.interface import Leased
 from meshswarm.control.standby import takeovers

@@ -30,12 +30,14 @@ def live_folder(folder: Path, group: str) -> Path:
 
 
 class PoolLimits(NamedTuple):
-    """How much of its host's disk a pool may take."""
+    """The space that a pool may take."""
 
     spared_bytes: int
     """Apps are told that the disk is full while this much is still free."""
     most_bytes: int = 0
     """The size beyond which a pool in a file does not grow; 0 for no limit."""
+    device: str = ""
+    """The disk on which the pool lies in place of its folder."""
 
 
 class MirrorPeer(NamedTuple):

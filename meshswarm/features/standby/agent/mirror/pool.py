@@ -1,8 +1,9 @@
 """Keep the images of volume groups in a file system that can clone files.
 
-That is the given folder if it can clone, and else XFS in a file there. XFS shuts down if a write to
-its device fails, so that file cannot simply be sparse. XFS cannot shrink either. So a *balloon*, a
-file in the pool that is never written, holds the blocks that have been given back to the host.
+That is the given device, or the given folder if it can clone, and else XFS in a file there. XFS
+shuts down if a write to its device fails, so that file cannot simply be sparse. XFS cannot shrink
+either. So a *balloon*, a file in the pool that is never written, holds the blocks that have been
+given back to the host.
 
 *Invariant:* each block of the pool's file is allocated on the host, or belongs to the balloon.
 All calls block, and raise `OSError`.
@@ -21,6 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from meshswarm.features.standby.agent.mirror import kernel
+from meshswarm.features.standby.agent.mirror.device import file_system_on, label_of
 from meshswarm.features.standby.agent.mirror.kernel import BLOCK_BYTES, opened
 from meshswarm.features.standby.agent.mirror.messages import PoolLimits
 from meshswarm.features.standby.mirror.interface import MIB
@@ -53,6 +55,7 @@ UNREADABLE_S = 60.0
 """How long a failed read counts against the disk."""
 
 _LOOP_SET_CAPACITY = 0x4C07
+_XFS_SHAPE = ("-s", f"size={BLOCK_BYTES}", "-m", "reflink=1,rmapbt=0")
 
 
 def run_program(program: str, package: str, *arguments: str | Path) -> None:
@@ -76,6 +79,28 @@ def _can_clone(folder: Path) -> bool:
     return True
 
 
+def is_in_folder(folder: Path) -> bool:
+    """Return whether a pool has begun in this folder. It stays there until it is empty."""
+    return (folder / "groups").exists() or (folder / "images.xfs").exists()
+
+
+def _mounted(device: str, kind: str) -> Path:
+    return Path(f"/proc/{os.getpid()}/fd/{kernel.mount_unseen(device, kind)}")
+
+
+def _open_device(device: str, node_id: str) -> Path:
+    """Return the pool's folder on the device. An old pool may have its own folders beside it."""
+    if not (kind := file_system_on(device, node_id)):
+        log.warning("formatting the volume pool device=%s", device)
+        run_program(
+            "mkfs.xfs", "xfsprogs", "-q", *_XFS_SHAPE, "-L", label_of("xfs", node_id), device
+        )
+    root = _mounted(device, kind or "xfs") / "mirror"
+    root.mkdir(0o700, exist_ok=True)
+    sync_folder(root.parent)
+    return root
+
+
 class PoolFile:
     """XFS in a file, which takes space from its host and gives it back.
 
@@ -91,7 +116,7 @@ class PoolFile:
         self._loop, device = self._attach()
         with suppress(OSError):  # where that is not allowed, no killed process has shortened it
             kernel.size_queue(device, is_short=False)
-        self.root = Path(f"/proc/{os.getpid()}/fd/{kernel.mount_unseen(device, 'xfs')}")
+        self.root = _mounted(device, "xfs")
         self._file = os.open(path, os.O_RDWR)
         self._balloon = os.open(self.root / "balloon", os.O_RDWR | os.O_CREAT, 0o600)
         self._punch(0)  # completes a step that a crash has interrupted
@@ -104,8 +129,7 @@ class PoolFile:
         try:
             with opened(new, os.O_RDWR | os.O_CREAT) as file:
                 os.posix_fallocate(file, 0, size)
-                shape = ("-s", f"size={BLOCK_BYTES}", "-m", "reflink=1,rmapbt=0", "-d", "agcount=2")
-                run_program("mkfs.xfs", "xfsprogs", "-q", "-K", *shape, new)
+                run_program("mkfs.xfs", "xfsprogs", "-q", "-K", *_XFS_SHAPE, "-dagcount=2", new)
                 os.posix_fallocate(file, 0, size)
                 os.fsync(file)
             new.rename(self._path)
@@ -186,18 +210,20 @@ class PoolFile:
 
 
 class ImagePool:
-    """The pool in a folder."""
+    """The pool of a node, in a folder or on a device."""
 
-    def __init__(self, folder: Path, limits: PoolLimits) -> None:
+    def __init__(self, folder: Path, limits: PoolLimits, node_id: str) -> None:
         folder.mkdir(0o700, parents=True, exist_ok=True)
         try:
             fcntl.flock(os.open(folder, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise OSError(errno.EBUSY, f"another mirror process uses {folder}") from error
-        file = folder / "images.xfs"
-        is_direct = (folder / "groups").exists() or (not file.exists() and _can_clone(folder))
-        self._file = None if is_direct else PoolFile(file, limits.most_bytes)
-        self._root = self._file.root if self._file else folder
+        self._file, self._root, file = None, folder, folder / "images.xfs"
+        if limits.device:
+            self._root = _open_device(limits.device, node_id)
+        elif file.exists() or not (is_in_folder(folder) or _can_clone(folder)):
+            self._file = PoolFile(file, limits.most_bytes)
+            self._root = self._file.root
         self.groups = self._root / "groups"
         """Has a folder for each volume group."""
         self.clones = self._root / "retained"

@@ -60,7 +60,7 @@ class MirrorProcess:
     def __init__(self, node_id: str, folder: Path, limits: PoolLimits) -> None:
         self._node_id, self._folder = node_id, folder
         self._refused_guards = guards.guard_process()
-        self._pool = ImagePool(folder, limits)
+        self._pool = ImagePool(folder, limits, node_id)
         self._clones = Clones(self._pool, folder / CLONES)
         for name in (DEVICES, GROUPS, CLONES):
             (folder / name).mkdir(exist_ok=True)
@@ -303,7 +303,8 @@ def main() -> None:
     The arguments are the node's id, the pool's folder, the descriptor of the control socket, and
     the `PoolLimits`.
     """
-    node_id, folder, descriptor, *limits = sys.argv[1:]
+    node_id, folder, descriptor, spared_bytes, most_bytes, device = sys.argv[1:]
+    limits = PoolLimits(int(spared_bytes), int(most_bytes), device)
     guards.choose_allocator()
     if pid := os.fork():
         os.write(1, b"%d\n" % pid)
@@ -320,7 +321,7 @@ def main() -> None:
     control = socket.socket(fileno=int(descriptor))
     control.setblocking(True)
     try:
-        process = MirrorProcess(node_id, Path(folder), PoolLimits(*map(int, limits)))
+        process = MirrorProcess(node_id, Path(folder), limits)
     except OSError as error:
         log.critical("cannot open the pool in %s: %s", folder, error)
         os._exit(1)

@@ -9,11 +9,13 @@ from pathlib import Path
 from meshswarm.agent.files.files_dir import file_system_of
 from meshswarm.agent.network.programs import find
 from meshswarm.agent.settings import AgentSettings
-from meshswarm.features.standby.agent.mirror import kernel
+from meshswarm.features.standby.agent.mirror import device, kernel
 from meshswarm.features.standby.agent.mirror.client import Mounted
 from meshswarm.features.standby.agent.mirror.messages import PoolLimits
+from meshswarm.features.standby.agent.mirror.pool import is_in_folder
 from meshswarm.features.standby.agent.pools import system
 from meshswarm.formats.linux_calls import call
+from meshswarm.formats.wording import size
 
 MIB, GIB, TIB = 1 << 20, 1 << 30, 1 << 40
 
@@ -30,18 +32,20 @@ def root_of(pool_dir: str, cluster_id: str, node_id: str) -> Path:
     return Path(pool_dir, f"{cluster_id}-{node_id}-mirror", "pool")
 
 
-def lack_for_mirrors(settings: AgentSettings, root: Path) -> str:
+def lack_for_mirrors(settings: AgentSettings, root: Path, node_id: str) -> str:
     """Return why this host cannot have a pool of images at `root`, and what helps; else ""."""
     release = os.uname().release
     if kernel.version() < OLDEST_LINUX:
         return f"its kernel is {release}: install Linux 5.8 or later"
-    for device, module in (("/dev/fuse", "fuse"), ("/dev/loop-control", "loop")):
-        if not Path(device).exists():
-            return f"the kernel has no {device}: run `modprobe {module}`"
+    for path, module in (("/dev/fuse", "fuse"), ("/dev/loop-control", "loop")):
+        if not Path(path).exists():
+            return f"the kernel has no {path}: run `modprobe {module}`"
     if not _has_xfs(release):
         return "the kernel lacks XFS: install a kernel that has it"
     if missing := sorted(package for program, package in PACKAGES.items() if not find(program)):
         return f"a program is missing: install {' and '.join(missing)}"
+    if own_device := _device_of(settings, root):
+        return _lack_on_device(own_device, node_id)
     return "" if root.exists() else _lack_for_new_pool(settings, root)
 
 
@@ -57,12 +61,24 @@ def _has_xfs(release: str) -> bool:
     return True
 
 
+def _device_of(settings: AgentSettings, root: Path) -> str:
+    """Return the device of the pool; "" if the pool lies in its folder."""
+    return "" if is_in_folder(root) else settings.volume_pool_device
+
+
+def _lack_on_device(path: str, node_id: str) -> str:
+    try:
+        if not device.file_system_on(path, node_id) and device.size_of(path) < LEAST_BYTES:
+            return f"the volume_pool_device {path} has less than {size(LEAST_BYTES)}: name another"
+    except OSError as error:
+        return str(error)
+    return ""
+
+
 def _lack_for_new_pool(settings: AgentSettings, root: Path) -> str:
     where = settings.volume_pool_dir
-    if settings.volume_pool_device:
-        return f"a mirror cannot use volume_pool_device: mount that disk at {where} instead"
     if file_system_of(root) == "zfs":
-        return f"{where} is on ZFS, which cannot reserve space: mount a zvol with XFS there"
+        return f"{where} is on ZFS, which cannot reserve space: set volume_pool_device to a zvol"
     if _disk_of(root).free - limits_of(settings, root).spared_bytes < LEAST_BYTES:
         return f"the disk of {where} has no space for a pool: free some, or set volume_pool_dir"
     return ""
@@ -72,22 +88,27 @@ def _disk_of(root: Path) -> shutil._ntuple_diskusage:
     return shutil.disk_usage(next(folder for folder in (root, *root.parents) if folder.exists()))
 
 
+def _total_bytes(settings: AgentSettings, root: Path) -> int:
+    own_device = _device_of(settings, root)
+    return device.size_of(own_device) if own_device else _disk_of(root).total
+
+
 def limits_of(settings: AgentSettings, root: Path) -> PoolLimits:
     """Return the limits of the pool. What it spares is for the node, and for rewrites of blocks."""
-    low_bytes = _disk_of(root).total * settings.low_disk_percent // 100
+    low_bytes = _total_bytes(settings, root) * settings.low_disk_percent // 100
     spared_bytes = max(64 * MIB, min(GIB, low_bytes, settings.low_disk_bytes))
-    return PoolLimits(spared_bytes, settings.volume_pool_max_bytes)
+    return PoolLimits(spared_bytes, settings.volume_pool_max_bytes, _device_of(settings, root))
 
 
 def low_bytes_of(settings: AgentSettings, root: Path) -> int:
     """Return the free space below which the pool is low."""
-    total = _disk_of(root).total
+    total = _total_bytes(settings, root)
     return min(min(total, settings.volume_pool_max_bytes or total) // 10, 2 * GIB)
 
 
-def image_bytes_of(root: Path) -> int:
+def image_bytes_of(settings: AgentSettings, root: Path) -> int:
     """Return the size of a new image. It never grows, and may move to a larger disk."""
-    return min(16, 1 + 4 * _disk_of(root).total // TIB) * TIB
+    return min(16, 1 + 4 * _total_bytes(settings, root) // TIB) * TIB
 
 
 async def expose(mounted: Mounted, pids: Iterable[int]) -> None:

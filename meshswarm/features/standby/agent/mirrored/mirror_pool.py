@@ -90,6 +90,7 @@ class MirrorPool(GroupVolumes):
         self._settings, self._keys, self._on_facts = settings, keys, on_facts
         self._client = MirrorClient(data_dir, self.root, me.node_id)
         limits = partial(host.limits_of, settings, self.root)
+        self._lack = partial(host.lack_for_mirrors, settings, self.root, me.node_id)
         self._folders = EngineFolders(self._engine, self._calls, self.root, me.node_id)
         self._session = MirrorSession(self._client, self.root, limits)
         self._session.on_report, self._session.on_start = self._note, self._meet
@@ -106,7 +107,7 @@ class MirrorPool(GroupVolumes):
 
     async def obstacle(self) -> str:
         """Return why this host cannot mirror, and what helps; "" if it can."""
-        return await asyncio.to_thread(host.lack_for_mirrors, self._settings, self.root)
+        return await asyncio.to_thread(self._lack)
 
     async def run(self) -> None:
         """Keep the mirror process running while the pool has data, until cancelled."""
@@ -229,7 +230,8 @@ class MirrorPool(GroupVolumes):
     async def create(self, group_id: str) -> None:
         """Create an empty image, unless the node has a copy."""
         async with self._process() as client:
-            await client.create(group_id, await asyncio.to_thread(host.image_bytes_of, self.root))
+            image_bytes = await asyncio.to_thread(host.image_bytes_of, self._settings, self.root)
+            await client.create(group_id, image_bytes)
 
     async def revert(self, group_id: str, source: int | RetainedData) -> None:
         """Replace the image by a snapshot or by retained data."""
