@@ -17,6 +17,7 @@ from meshswarm.actions.hosts.layout import (
     DATA,
     HOME,
     LINK,
+    POOLS,
     PORT,
     RELEASES,
     UNIT,
@@ -45,7 +46,7 @@ PROGRAMS = (
     Program("wg", apt="wireguard-tools", dnf="wireguard-tools"),
     Program("mkfs.xfs", apt="xfsprogs", dnf="xfsprogs"),
     Program("mkfs.ext4", apt="e2fsprogs", dnf="e2fsprogs"),
-    Program("btrfs", apt="btrfs-progs", dnf="btrfs-progs", is_optional=True),
+    Program("rsync", apt="rsync", dnf="rsync"),
     Program("keepalived", apt="keepalived", dnf="keepalived"),
     Program("restic", apt="restic", dnf="restic", is_optional=True),
     Program("git", apt="git", dnf="git-core"),
@@ -55,6 +56,9 @@ PROGRAMS = (
 
 OF_MIRROR = ("mkfs.xfs", "mkfs.ext4")
 """The programs that a host needs to mirror volumes."""
+
+OF_CONVERSION = ("rsync",)
+"""The programs that only a host with a volume pool of release 0.6 needs."""
 
 MIRROR_MODULES = ("fuse", "loop", "xfs")
 OLDEST_LINUX = (5, 8)
@@ -134,6 +138,12 @@ fi
 config=${{config:-{CONFIG}}}; echo "config=$config"
 [ -e "$config" ] && echo "settings=$(base64 -w0 "$config")"
 [ -e "${{config%.*}}.key" ] && echo has_key=yes
+pools=$(sed -n "s/^ *volume_pool_dir *= *[\"']\([^\"']*\).*/\1/p" "$config")
+for one in "${{pools:-{POOLS}}}"/*/pool; do
+    [ "$(stat -f -c %T "$one/trash")" = btrfs ] || [ -e "$one.img" ] || continue
+    [ ! -e "$one.img" ] || one=$one.img
+    echo "old_pool=$(df -B1 --output=avail "$one" | tail -1)"
+done
 true
 """
 """Prints a line `NAME=VALUE` for each fact."""
@@ -207,6 +217,8 @@ class Facts:
     node: HostNode | None = None
     has_key: bool = False
     has_data: bool = False
+    conversion_bytes: int | None = None
+    """The free space on the disk of a volume pool of release 0.6; None without such a pool."""
     is_creating: bool = False
     becomes_witness: bool = False
     """Whether the user wants a witness on this host."""
@@ -268,6 +280,7 @@ def facts_in(output: str, ssh_address: str = "") -> Facts:
         node=_node_in(_decoded(one["settings"]), one["config"]) if every["settings"] else None,
         has_key=bool(one["has_key"]),
         has_data=bool(one["has_data"]),
+        conversion_bytes=int(one["old_pool"]) if one["old_pool"].isdigit() else None,
         is_creating=bool(one["creating"]),
     )
 

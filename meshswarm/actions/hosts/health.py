@@ -254,13 +254,14 @@ def cautions(facts: Facts) -> Iterator[str]:
         return
     if trouble := restic_trouble(facts):
         yield trouble
-    if lacks := list(_against_mirror(facts)):
+    if lacks := list(against_mirror(facts)):
         yield f"{NO_MIRROR}: {'; '.join(lacks)}"
     if facts.nft_version and facts.nft_version < _OLDEST_NFT:
         yield "its nftables is older than 1.0, so published ports can fail: upgrade the system"
 
 
-def _against_mirror(facts: Facts) -> Iterator[str]:
+def against_mirror(facts: Facts) -> Iterator[str]:
+    """Yield what the user must do before the host can mirror volumes."""
     if facts.linux_version and facts.linux_version < OLDEST_LINUX:
         yield f"install Linux {'.'.join(map(str, OLDEST_LINUX))} or later"
     if facts.lacking_modules:

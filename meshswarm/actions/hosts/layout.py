@@ -30,6 +30,7 @@ CREATING = f"{HOME}/creating"
 SETTINGS = "/etc/meshswarm"
 CONFIG = f"{SETTINGS}/node.toml"
 DATA = "/var/lib/meshswarm"
+POOLS = "/var/lib/meshswarm-volumes"
 UNIT = "/etc/systemd/system/meshswarm.service"
 NEEDRESTART = "/etc/needrestart/conf.d/meshswarm.conf"
 PORT = 4747

@@ -8,6 +8,7 @@ from attrs import field, frozen
 
 from meshswarm.actions.hosts.bundles import Bundle, pinned
 from meshswarm.actions.hosts.facts import (
+    OF_CONVERSION,
     OF_MIRROR,
     OF_WITNESS,
     PROGRAMS,
@@ -157,12 +158,13 @@ $nrconf{override_rc}{qr(^meshswarm\.service$)} = 0;
 _ENABLE_DOCKER = ScriptStep("let Docker start at each boot", "systemctl enable docker")
 
 
-NO_MIRROR = "it cannot mirror volumes, so their standbys can lose the last writes or be missing"
+NO_MIRROR = "it cannot mirror volumes, so their data gets no standby there"
 
 
 def mirror_packages(facts: Facts) -> list[str]:
     """Return the packages that the host lacks to mirror volumes. All systems name them alike."""
-    wanted = (program for program in PROGRAMS if program.name in OF_MIRROR and not facts.is_witness)
+    names = OF_MIRROR if facts.conversion_bytes is None else (*OF_MIRROR, *OF_CONVERSION)
+    wanted = (program for program in PROGRAMS if program.name in names and not facts.is_witness)
     return [program.apt for program in wanted if program.name not in facts.programs]
 
 
@@ -171,7 +173,8 @@ def missing_packages(facts: Facts) -> list[str]:
 
     Those of the mirror count only for a new host that can install them, so they stop no upgrade.
     """
-    lacking = [program for program in PROGRAMS if program.name not in facts.programs]
+    needless = facts.programs.union(OF_CONVERSION)
+    lacking = [program for program in PROGRAMS if program.name not in needless]
     if facts.node is not None or not facts.installer:
         lacking = [program for program in lacking if program.name not in OF_MIRROR]
     if facts.is_witness:

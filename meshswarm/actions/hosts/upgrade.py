@@ -11,6 +11,7 @@ from meshswarm.actions.hosts.facts import Facts
 from meshswarm.actions.hosts.health import (
     ClusterHealth,
     against_install,
+    against_mirror,
     cautions,
     docker_cautions,
     health_of,
@@ -20,24 +21,28 @@ from meshswarm.actions.hosts.health import (
 from meshswarm.actions.hosts.host import Ask, Host, HostsJob, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import GO_BACK
 from meshswarm.actions.hosts.steps import ScriptStep, SoftwareGoal
+from meshswarm.actions.standby.conversions import Sizes, late_nodes, planned, unconverted
 from meshswarm.errors import Conflict, MeshswarmError
-from meshswarm.formats.wording import listed
+from meshswarm.formats.wording import listed, size
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.file import PATH_LABEL
 from meshswarm.model.member import Member, MemberRole
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.reports.overlay import AGAINST_REFUSAL
 from meshswarm.store.guards.powers import grant_command, needs_grants, powers_in
 from meshswarm.store.lookups.owners import Owners
 from meshswarm.store.lookups.ports import private_ports
-from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know, too_old
+from meshswarm.store.versions import WITH_SAFE_DEFAULTS, is_earlier, managers_know, too_old
 from meshswarm.store.view import View
 
 STEADY_S = 3.0
 """How long an upgraded node must work before the next one restarts."""
 
 
-def plan_upgrade(hosts: Sequence[Host], goal: SoftwareGoal, health: ClusterHealth) -> Plan:
-    """Check the hosts, and return their steps in the order of the upgrade.
+def plan_upgrade(
+    hosts: Sequence[Host], goal: SoftwareGoal, health: ClusterHealth, sizes: Sizes
+) -> Plan:
+    """Check the hosts. Return their steps in the order of the upgrade, and then the conversions.
 
     `health` must have all tables.
 
@@ -52,7 +57,7 @@ def plan_upgrade(hosts: Sequence[Host], goal: SoftwareGoal, health: ClusterHealt
         for host in hosts
         for reason in _obstacles(host.facts, goal, health, may_repair)
     )
-    planned = {
+    of_nodes = {
         host.name: words_of([*steps.prepare(host.facts, goal), *_turn(host.facts, goal)])
         for host in sorted(hosts, key=lambda host: _rank(host, health))
     }
@@ -61,8 +66,19 @@ def plan_upgrade(hosts: Sequence[Host], goal: SoftwareGoal, health: ClusterHealt
         for host in hosts
         for caution in (*cautions(host.facts), *docker_cautions(host.facts, goal))
     ]
+    for host in hosts:
+        if retained_bytes := sizes.retained.get(_member(host, health).id):
+            words = f"let the node convert {size(retained_bytes)} of retained data, by itself"
+            of_nodes[host.name].append(words)
     return Plan(
-        steps=planned, warnings=[*of_hosts, *_warnings(hosts, health), *lost_rights(health.view)]
+        steps=of_nodes | planned(health.view, convertible(hosts, health), sizes),
+        warnings=[
+            *of_hosts,
+            *_warnings(hosts, health),
+            *lost_rights(health.view),
+            *_without_copies(hosts, health),
+            *_lacks_of_space(hosts, health, sizes),
+        ],
     )
 
 
@@ -80,6 +96,7 @@ def _obstacles(
     if is_newer(version := health.version_of(member.id), goal):
         yield f"its node has the later version {version}: upgrade meshswarm on this machine first"
     yield from _against_cut(facts, member, health)
+    yield from _against_conversion(facts, member, health.view)
     # Nodes that do not work come first, and their upgrade may give the majority back.
     if steps.restart(facts, goal) and not may_repair:
         yield from filter(None, [health.against_restart(member.id)])
@@ -168,6 +185,49 @@ def how_to_go_back(lines: Sequence[str]) -> str:
     limit = "You can go back until all managers have run a new version."
     back = "To do so, run these lines, one at a time:"
     return "\n       ".join([f"{again}.", limit, back, *reversed(lines)])
+
+
+# --- the volume groups of release 0.6 -------------------------------------------------------------
+
+
+def convertible(hosts: Sequence[Host], health: ClusterHealth) -> list[VolumeGroup]:
+    """Return the volume groups that can be converted once these hosts are upgraded."""
+    upgraded = {_member(host, health).id for host in hosts}
+    return [row for row in unconverted(health.view) if not late_nodes(health.view, row, upgraded)]
+
+
+def _against_conversion(facts: Facts, member: Member, view: View) -> Iterator[str]:
+    """Yield a reason if the host's upgrade would leave a volume group without a copy for good."""
+    own = [row.title for row in unconverted(view) if row.primary == member.id]
+    if own and is_earlier(view.nodes[member.id]) and (lacks := list(against_mirror(facts))):
+        yield (
+            f"it cannot mirror {listed(own)}, which would have no standby: {'; '.join(lacks)}. "
+            "Or first move the data with `meshswarm volume move`, or deploy `standby: false`"
+        )
+
+
+def _without_copies(hosts: Sequence[Host], health: ClusterHealth) -> Iterator[str]:
+    rows, upgraded = unconverted(health.view), {_member(host, health).id for host in hosts}
+    if copied := [row.title for row in rows if row.standbys]:
+        yield (
+            "from the upgrade of one of its nodes until the end of its conversion, a volume group "
+            f"is not copied to its standby: {listed(copied)}. Run `meshswarm backup run` first"
+        )
+    for row in rows:
+        if names := late_nodes(health.view, row, upgraded):
+            yield f"{row.title} is converted only after the upgrade of {listed(names)}"
+
+
+def _lacks_of_space(hosts: Sequence[Host], health: ClusterHealth, sizes: Sizes) -> Iterator[str]:
+    for host in hosts:
+        node_id, free_bytes = _member(host, health).id, host.facts.conversion_bytes
+        own = (x for x in unconverted(health.view) if x.primary == node_id or x.standby(node_id))
+        needed_bytes = sum(sizes.groups.get(row.id, 0) for row in own)
+        if free_bytes is not None and free_bytes < needed_bytes:
+            yield (
+                f"{host.name}: its conversions take {size(needed_bytes)}, and the disk of its pool "
+                f"has {size(free_bytes)} free. A group that lacks the space runs on without a copy"
+            )
 
 
 # --- what the keys, git sources and database clients of release 0.6 lose --------------------------

@@ -28,6 +28,7 @@ from meshswarm.cli.terminal.options import Seconds, options_of
 lazy from meshswarm.cli.hosts.over_ssh import (
     Choices,
     add_node,
+    convert_volumes,
     create_cluster,
     reboot_cluster,
     upgrade_cluster,
@@ -144,6 +145,13 @@ KnownHosts = Annotated[
 def upgrade(
     ctx: typer.Context,
     hosts: KnownHosts = None,
+    volumes: Annotated[
+        bool,
+        typer.Option(
+            "--volumes",
+            help="Only convert the volume groups of release 0.6, after an upgrade by hand.",
+        ),
+    ] = False,
     wheels: WheelFolder = None,
     ssh_config: SshConfig = None,
     timeout: NodeTimeout = NODE_S,
@@ -153,14 +161,20 @@ def upgrade(
     """Roll this build over the hosts by SSH, one at a time.
 
     Tasks keep running. Workers come first, and the leader last. The command stops at the first node
-    that does not work again, and prints how to roll back.
+    that does not work again, and prints how to roll back. Then it converts the volume groups of
+    release 0.6, which restarts their tasks once.
 
     Example: `meshswarm cluster upgrade --dry-run`
     """
     chosen = Choices(
         wheels=wheels, ssh_config=ssh_config, timeout_s=timeout, yes=yes, dry_run=dry_run
     )
-    upgrade_cluster(options_of(ctx, None), hosts or (), chosen)
+    if not volumes:
+        upgrade_cluster(options_of(ctx, None), hosts or (), chosen)
+    elif hosts or wheels or ssh_config:
+        raise typer.BadParameter("--volumes takes no hosts, --wheels or --ssh-config")
+    else:
+        convert_volumes(options_of(ctx, None), chosen)
 
 
 def reboot(

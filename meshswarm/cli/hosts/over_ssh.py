@@ -8,9 +8,10 @@ from attrs import evolve, field, frozen
 
 from meshswarm.actions.hosts import joining, known, reboot, upgrade
 from meshswarm.actions.hosts.health import ClusterHealth, health_of
-from meshswarm.actions.hosts.host import Ask, Host, HostsJob
+from meshswarm.actions.hosts.host import Ask, Host, HostsJob, Plan
 from meshswarm.actions.hosts.overlay_trial import OverlayResult, try_overlay
 from meshswarm.actions.nodes.members import set_role
+from meshswarm.actions.standby import conversions
 from meshswarm.cli.contexts.connection import ask, cluster_used
 from meshswarm.cli.hosts.dialogue import agree, new_job, opened
 from meshswarm.cli.terminal.messages import say, say_notice, say_wrapped
@@ -23,6 +24,7 @@ from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.formats.pasted_line import CONTEXT, decode
 from meshswarm.formats.wording import listed
 from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.settings import ManagerRow
 
 
@@ -170,10 +172,32 @@ def upgrade_cluster(options: Options, destinations: Sequence[str], chosen: Choic
     destinations = destinations or _known_hosts(cluster_id, asking(health_of), "upgrade")
     job = new_job(chosen.wheels, docker=False)
     with opened(destinations, chosen.ssh_config or remembered.config) as hosts:
-        plan = upgrade.plan_upgrade(hosts, job.goal, _health(cluster_id, hosts, chosen, asking))
+        health = _health(cluster_id, hosts, chosen, asking)
+        sizes = asking(partial(conversions.measure, view=health.view))
+        plan = upgrade.plan_upgrade(hosts, job.goal, health, sizes)
         if agree(plan, yes=chosen.yes, dry_run=chosen.dry_run):
             _remember(cluster_id, hosts, chosen, is_manager=False)
             upgrade.upgrade(hosts, job, asking, chosen.timeout_s)
+            _convert(upgrade.convertible(hosts, health), asking, chosen)
+
+
+def convert_volumes(options: Options, chosen: Choices) -> None:
+    """Convert the volume groups of release 0.6, on hosts that are upgraded already."""
+    asking = partial(ask, options)
+    view = asking(lambda client: client.read())
+    if not (rows := conversions.unconverted(view)):
+        say("no volume group of release 0.6 is left")
+        return
+    conversions.check_releases(view, rows)
+    sizes = asking(partial(conversions.measure, view=view))
+    plan = Plan(steps=conversions.planned(view, rows, sizes))
+    if agree(plan, yes=chosen.yes, dry_run=chosen.dry_run):
+        _convert(rows, asking, chosen)
+
+
+def _convert(rows: Sequence[VolumeGroup], asking: Ask, chosen: Choices) -> None:
+    if ids := [row.id for row in rows]:
+        asking(lambda client: conversions.convert_all(client, ids, chosen.timeout_s, say_notice))
 
 
 def reboot_cluster(

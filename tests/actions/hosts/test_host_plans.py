@@ -118,6 +118,14 @@ def test_an_upgrade_goes_on_without_the_packages_of_the_mirror():
     assert "install the packages xfsprogs; E: Failed to fetch; until it has" in str(told)
 
 
+@pytest.mark.parametrize("free_bytes", [None, 0])
+def test_only_a_host_with_an_old_pool_gets_rsync(free_bytes):
+    programs = EMPTY.programs - {"rsync"}
+    facts = evolve(member_facts("a"), programs=programs, conversion_bytes=free_bytes)
+    words = [step.words for step in steps.prepare(facts, GOAL)]
+    assert (free_bytes is not None) == ("install the packages rsync" in words)
+
+
 def test_a_new_host_must_get_the_packages_of_the_mirror():
     with pytest.raises(MeshswarmError, match="install the packages xfsprogs"):
         prepare_without_xfsprogs(EMPTY, [])

@@ -12,12 +12,14 @@ from meshswarm.actions.hosts.host import HostsJob, repeated
 from meshswarm.actions.hosts.layout import RELEASES
 from meshswarm.actions.hosts.shell import Ssh
 from meshswarm.actions.hosts.upgrade import lost_rights
+from meshswarm.actions.standby.conversions import Sizes
 from meshswarm.answers import Answer, ManagerStatus, PeerProgress
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable, WaitTimedOut
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.network import Port
 from meshswarm.model.node import Node, NodeDescription, NodeRole, NodeState
 from meshswarm.model.service import RuntimeKind
+from meshswarm.model.standby import Standby, VolumeGroup
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.versions import UPGRADE_FIRST
 from meshswarm.store.view import View, build_view
@@ -87,7 +89,7 @@ class Cluster:
         return asyncio.run(work(self))
 
     def upgrade(self):
-        upgrade.plan_upgrade(self.hosts, GOAL, self.ask(health.health_of))
+        upgrade.plan_upgrade(self.hosts, GOAL, self.ask(health.health_of), Sizes())
         upgrade.upgrade(self.hosts, JOB, self.ask, timeout_s=0.0)
 
 
@@ -152,9 +154,11 @@ def test_an_upgrade_cuts_no_node_off(address, has_wireguard, allows_plain, is_re
     worker.facts = evolve(worker.facts, has_wireguard=has_wireguard, node=settings)
     if is_refused:
         with pytest.raises(Conflict, match=r"root@w: the traffic of its tasks with a crosses"):
-            upgrade.plan_upgrade(cluster.hosts, GOAL, now)
+            upgrade.plan_upgrade(cluster.hosts, GOAL, now, Sizes())
     else:
-        assert ["root@w", "root@a"] == list(upgrade.plan_upgrade(cluster.hosts, GOAL, now).steps)
+        assert ["root@w", "root@a"] == list(
+            upgrade.plan_upgrade(cluster.hosts, GOAL, now, Sizes()).steps
+        )
 
 
 @pytest.mark.parametrize(("host_ip", "is_named"), [("", True), ("0.0.0.0", False)])
@@ -170,7 +174,44 @@ def test_the_plan_of_an_upgrade_names_the_keys_that_lose_rights():
     now = cluster.ask(health.health_of)
     members, nodes = now.view.members.update(old.members), now.view.nodes.update(old.nodes)
     now = evolve(now, view=evolve(old, members=members, nodes=nodes))
-    assert "--allow=privileged" in " ".join(upgrade.plan_upgrade(cluster.hosts, GOAL, now).warnings)
+    assert "--allow=privileged" in " ".join(
+        upgrade.plan_upgrade(cluster.hosts, GOAL, now, Sizes()).warnings
+    )
+
+
+def plan_with_old_group(hosts="abcw", **facts_of_a):
+    """Return the plan for a cluster of release 0.6, in which `a` has 3 GiB that `b` copies."""
+    cluster = Cluster()
+    cluster.description = evolve(WITH_DOCKER, meshswarm_version="0.6.0")
+    cluster.hosts[0].facts = evolve(member_facts("a"), **facts_of_a)
+    now = cluster.ask(health.health_of)
+    row = VolumeGroup(id="g", names=("data",), primary="a", standbys=(Standby(node_id="b"),))
+    now = evolve(now, view=evolve(now.view, volume_sets=Map({"g": row})))
+    named = [host for host in cluster.hosts if host.node.name in hosts]
+    sizes = Sizes(groups={"g": 3 << 30}, retained={"c": 1 << 30})
+    return upgrade.plan_upgrade(named, GOAL, now, sizes)
+
+
+def test_the_plan_has_the_time_the_space_and_the_risk_of_each_conversion():
+    planned = plan_with_old_group(conversion_bytes=1 << 30)
+    converts, takes = planned.steps["volume group data"]
+    assert converts.endswith("on a, while its tasks run: about 4 min")
+    assert takes.endswith("on a and on b until the old data is deleted: 3.0 GiB")
+    assert "convert 1.0 GiB of retained data" in planned.steps["root@c"][-1]
+    uncopied, lack = planned.warnings
+    assert "is not copied to its standby: data" in uncopied
+    assert "root@a: its conversions take 3.0 GiB, and the disk of its pool has 1.0 GiB" in lack
+
+
+def test_a_group_is_not_converted_while_its_standby_is_left_out():
+    planned = plan_with_old_group("acw")
+    assert "volume group data" not in planned.steps
+    assert "data is converted only after the upgrade of b" in planned.warnings
+
+
+def test_a_primary_that_could_never_convert_is_not_upgraded():
+    with pytest.raises(Conflict, match=r"root@a: it cannot mirror data.*a kernel that has fuse"):
+        plan_with_old_group(lacking_modules=("fuse",))
 
 
 def test_five_managers_can_spare_one_that_is_down():
@@ -413,13 +454,13 @@ def without(*programs):
 ARM = {"machine": "aarch64"}
 """No restic is pinned for it."""
 
-ROCKY = {**ARM, "installer": "dnf", "system": "rocky 9.7", "programs": without("restic", "btrfs")}
+ROCKY = {**ARM, "installer": "dnf", "system": "rocky 9.7", "programs": without("restic")}
 
 
 @pytest.mark.parametrize(
     ("facts", "ways_out"),
     [
-        ({"programs": without("restic", "btrfs")}, []),
+        ({"programs": without("restic", "rsync")}, []),
         ({"restic_version": (0, 14), "nft_version": (1, 0)}, []),
         ({"restic_version": (0, 12)}, []),
         ({**ARM, "restic_version": (0, 12)}, ["it has 0.12: unpack"]),
@@ -430,7 +471,7 @@ ROCKY = {**ARM, "installer": "dnf", "system": "rocky 9.7", "programs": without("
         (ROCKY, ["enable EPEL"]),
         ({"linux_version": (5, 4)}, ["install Linux 5.8"]),
         ({"linux_version": (5, 10), "lacking_modules": ("xfs",)}, ["a kernel that has xfs"]),
-        ({"installer": "", "programs": without("mkfs.xfs")}, ["missing: install xfsprogs"]),
+        ({"installer": "", "programs": without("mkfs.xfs")}, ["there: install xfsprogs"]),
         ({"nft_version": (0, 9)}, ["nftables is older than 1.0"]),
     ],
 )
@@ -467,7 +508,9 @@ def test_a_docker_that_will_not_do_keeps_out_only_nodes_that_need_one(facts, way
 def test_a_node_on_an_unfit_system_is_still_upgraded_and_told_its_way_out(facts, way_out):
     cluster = Cluster()
     cluster.hosts[0].facts = evolve(member_facts("a"), **facts)
-    (warning,) = upgrade.plan_upgrade(cluster.hosts, GOAL, cluster.ask(health.health_of)).warnings
+    (warning,) = upgrade.plan_upgrade(
+        cluster.hosts, GOAL, cluster.ask(health.health_of), Sizes()
+    ).warnings
     assert (warning.startswith("root@a: "), way_out in warning) == (True, True)
     cluster.upgrade()
     assert list("wbca") == cluster.restarted

@@ -15,7 +15,7 @@ from pathlib import Path
 from attrs import frozen
 
 from meshswarm.actions.hosts.bundles import pinned
-from meshswarm.actions.hosts.facts import PROGRAMS
+from meshswarm.actions.hosts.facts import OF_CONVERSION, PROGRAMS
 from tools import bundles
 from tools.rig import debian
 from tools.rig.debian import PINS, call
@@ -46,9 +46,9 @@ DELIVERED = (
     *("systemd", "systemd-sysv", "dbus", "openssh-server", "sudo", "iproute2"),
     *("ca-certificates", "procps", "curl", "kmod"),
 )
-NEEDED = (*(program.apt for program in PROGRAMS), "python3")
+NEEDED = (*(x.apt for x in PROGRAMS if x.name not in OF_CONVERSION), "btrfs-progs", "python3")
 """The packages that meshswarm, its last release and the tests' own scripts need."""
-OFFERED = ("docker.io", "wireguard-go", "ufw")
+OFFERED = ("docker.io", "wireguard-go", "ufw", *OF_CONVERSION)
 """Packages that apt offers with their recommendations, in addition to `NEEDED`."""
 
 AS_ON_UBUNTU = ("netplan.io", "udev", "systemd-resolved", "ufw", "needrestart")

@@ -1,0 +1,214 @@
+"""Plan the conversion of the volume groups of release 0.6, and convert one after the other."""
+
+import time
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from attrs import Factory, frozen
+
+from meshswarm.actions.events import Tell, info, warning
+from meshswarm.actions.standby.takeovers import retained_data
+from meshswarm.actions.volumes.survey import survey
+from meshswarm.actions.waiting.slots import WaitGoal
+from meshswarm.actions.waiting.wait import TABLES, latest_of, views, wait
+from meshswarm.client import Client
+from meshswarm.errors import Conflict, MeshswarmError, WaitTimedOut
+from meshswarm.formats.text_codes import in_words
+from meshswarm.formats.wording import count, listed, seconds, size
+from meshswarm.ids import NodeId
+from meshswarm.model.disk_use import ItemKind
+from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.standby import VolumeGroup
+from meshswarm.store.lookups.standby import find_volume_group, members_of
+from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.topics.standby import ConvertVolumeGroup
+from meshswarm.store.versions import is_earlier
+from meshswarm.store.view import View
+
+AGAIN = "meshswarm cluster upgrade --volumes"
+
+BYTES_A_SECOND = 50 << 20
+"""The assumed speed of each pass over the data, as on the disk of a small cloud server."""
+
+SIZES_S = 60.0
+"""How long a node may take to measure its volumes."""
+
+
+@frozen(kw_only=True)
+class Sizes:
+    """The bytes in the pools of release 0.6, as far as their nodes have measured them."""
+
+    groups: Mapping[str, int] = Factory(dict)
+    """The live data, by the id of its group."""
+    retained: Mapping[NodeId, int] = Factory(dict)
+
+
+def unconverted(view: View) -> list[VolumeGroup]:
+    """Return the groups of release 0.6 in the order of their conversion."""
+    rows = view.volume_sets.values()
+    old = (row for row in rows if row.is_unconverted and not row.is_ended)
+    return sorted(old, key=lambda row: (row.conversion is None, row.title))
+
+
+def late_nodes(view: View, row: VolumeGroup, upgraded: Collection[NodeId] = ()) -> list[str]:
+    """Return the nodes that must be upgraded before the group's conversion, besides `upgraded`."""
+    return [
+        node.name
+        for node in view.sorted_nodes()
+        if node.role is NodeRole.MANAGER or node.id == row.primary or row.standby(node.id)
+        if is_earlier(node) and node.id not in upgraded
+    ]
+
+
+# --- the plan -------------------------------------------------------------------------------------
+
+
+async def measure(client: Client, view: View) -> Sizes:
+    """Ask the nodes for the sizes of their old data, by calls that release 0.6 answers too."""
+    rows = unconverted(view)
+    primaries = [node for node in view.nodes.values() if any(x.primary == node.id for x in rows)]
+    items = (await survey(client, primaries, [ItemKind.VOLUME], SIZES_S)).items if rows else {}
+    groups, retained = {}, Counter[NodeId]()
+    for row in rows:
+        known = {item.id: item.size_bytes for item in items.get(row.primary, ())}
+        sizes = [found for name in row.names if (found := known.get(name)) is not None]
+        if len(sizes) == len(row.names):
+            groups[row.id] = sum(sizes)
+    if any(map(is_earlier, view.nodes.values())):
+        streamed = {row.id for row in view.volume_sets.values() if row.policy.streams}
+        for node, data in (await retained_data(client, view))[0]:
+            if is_earlier(node) and data.group_id not in streamed:
+                retained[node.id] += data.size_bytes or 0
+    return Sizes(groups=groups, retained=retained)
+
+
+def planned(view: View, rows: Sequence[VolumeGroup], sizes: Sizes) -> dict[str, list[str]]:
+    """Return the steps of each group's conversion, in words."""
+    return {
+        f"volume group {row.title}": list(_steps(view, row, sizes.groups.get(row.id)))
+        for row in rows
+    }
+
+
+def _steps(view: View, row: VolumeGroup, data_bytes: int | None) -> Iterator[str]:
+    primary = name_of(view, row.primary)
+    nodes = [primary, *(name_of(view, standby.node_id) for standby in row.standbys)]
+    space = "the size of its data" if data_bytes is None else size(data_bytes)
+    if row.kept:
+        space += f" and the changes since {count(len(row.kept), 'snapshot')}"
+    if data_bytes is None:
+        took = f"its time is not known, since {primary} has not measured it"
+    else:
+        # Each snapshot and the live data are copied and compared. Then the standby gets them.
+        passes = 2 * (len(row.kept) + 1) + 1
+        took = f"about {seconds(60 * (1 + passes * data_bytes // BYTES_A_SECOND // 60))}"
+    yield f"convert it into a mirror on {primary}, while its tasks run: {took}"
+    yield f"take free space on {listed(nodes, ' and on ')} until the old data is deleted: {space}"
+    if services := [spec.name for spec in members_of(view, row) if spec.name in view.service_ids]:
+        yield f"restart {listed(services)} once"
+
+
+def check_releases(view: View, rows: Sequence[VolumeGroup]) -> None:
+    """Raise `Conflict` unless the managers and the nodes of these groups run this release."""
+    if names := sorted({name for row in rows for name in late_nodes(view, row)}):
+        raise Conflict(
+            f"nothing was converted, since release 0.6 still runs on {listed(names)}",
+            hint="upgrade those hosts first: `meshswarm help upgrade`",
+        )
+
+
+# --- the conversion -------------------------------------------------------------------------------
+
+
+async def convert_all(client: Client, ids: Sequence[str], patience_s: float, tell: Tell) -> None:
+    """Convert these groups in turn, each until its tasks run and its copy is in sync.
+
+    Copying has no time limit. `patience_s` limits the wait for tasks, and for nodes with a fault.
+
+    :raises MeshswarmError: after the last group, with the state of each one that has failed.
+    """
+    failures = []
+    for group_id in ids:
+        row = (await client.read(*TABLES)).volume_sets.get(group_id)
+        if row is None or row.is_ended:
+            continue
+        try:
+            await _convert(client, row, patience_s, tell)
+        except MeshswarmError as error:
+            failures.append("; ".join([f"{row.title}: {error.message}", *error.details]))
+            tell(warning(failures[-1]))
+    if failures:
+        raise MeshswarmError(
+            f"the conversion of {count(len(failures), 'volume group')} of {len(ids)} is not done",
+            details=failures,
+            hint=f"`meshswarm status` says what helps, and `{AGAIN}` converts the rest",
+        )
+
+
+async def _convert(client: Client, row: VolumeGroup, patience_s: float, tell: Tell) -> None:
+    await client.propose(ConvertVolumeGroup(id=row.id))
+    view = await _follow(client, row, patience_s, tell, until_in_sync=False)
+    names = frozenset(spec.name for spec in members_of(view, row)).intersection(view.service_ids)
+    try:
+        await wait(client, WaitGoal(whole=names, any_revision=True), patience_s)
+    except MeshswarmError as error:
+        raise MeshswarmError(
+            f"it is mirrored, but {error.message}", details=error.details
+        ) from error
+    view = await _follow(client, row, patience_s, tell, until_in_sync=True)
+    if copies := [name_of(view, node_id) for node_id in view.volume_sets[row.id].synchronous]:
+        tell(info(f"{row.title}: it is mirrored, and in sync on {listed(copies)}"))
+    else:
+        tell(warning(f"{row.title}: it is mirrored, but has no standby: see `meshswarm status`"))
+
+
+async def _follow(
+    client: Client, row: VolumeGroup, patience_s: float, tell: Tell, *, until_in_sync: bool
+) -> View:
+    """Report each step, and return the view in which the group is mirrored, or also in sync."""
+    said, sound_s = "", time.monotonic()
+    async with latest_of(views(client)) as latest:
+        while True:
+            view = await latest.next()
+            now = find_volume_group(view, row.id)
+            is_copying = until_in_sync and now.standbys and not now.synchronous
+            if now.mirror is not None and now.is_ready and not is_copying:
+                return view
+            step, fault = _step_of(view, now), _fault_of(view, now)
+            if not fault:
+                sound_s = time.monotonic()
+            elif time.monotonic() - sound_s >= patience_s:
+                state = "is mirrored, but not in sync" if now.mirror else "is not converted yet"
+                raise WaitTimedOut(f"it {state}: {fault}; the cluster continues by itself")
+            if (fault or step) != said:
+                tell(info(f"{row.title}: {(said := fault or step)}"))
+
+
+def _step_of(view: View, row: VolumeGroup) -> str:
+    """Return what the group waits for. Raises `MeshswarmError` if its conversion was given up."""
+    primary = name_of(view, row.primary)
+    if row.mirror is not None:
+        return "its standby gets a copy" if row.is_ready else f"{primary} deletes the old data"
+    if row.conversion is None:
+        why = in_words(row.failure) or "its data has gone to another node, or was removed"
+        raise MeshswarmError(f"it stays in the old pool, and is not copied: {why}")
+    if row.takeover is not None:
+        return f"its tasks stop, and {primary} copies and compares the last changes"
+    if (done := len(row.conversion.positions)) < len(row.kept):
+        return f"{primary} copies snapshot {done + 1} of {len(row.kept)}, while the tasks run"
+    if row.conversion.is_copied:
+        return "it is copied, and its tasks stop once its jobs have finished"
+    return f"{primary} copies the data, while the tasks run"
+
+
+def _fault_of(view: View, row: VolumeGroup) -> str:
+    """Return why the group makes no progress; "" if nothing is known to hold it up."""
+    obstacle_on = {row.primary: row.obstacle}
+    if row.mirror is not None and row.is_ready:
+        obstacle_on |= {standby.node_id: standby.obstacle for standby in row.standbys}
+    for node_id, obstacle in obstacle_on.items():
+        if node_id not in view.nodes or view.nodes[node_id].state is NodeState.DOWN:
+            return f"{name_of(view, node_id)} is down"
+        if obstacle:
+            return f"{name_of(view, node_id)} reports: {in_words(obstacle)}"
+    return ""
