@@ -4,7 +4,6 @@ The test does by itself what the pages ask for in prose: it sets DNS, fills in t
 and pulls the plug. The tests build on each other.
 """
 
-import time
 from collections.abc import Iterator
 from functools import partial
 
@@ -16,7 +15,7 @@ from tests.support.dev import eventually
 from tests.support.guide import Reader
 from tests.support.guide_site import domain_of, own_words, resolve
 from tests.support.http_entry import Authority, authority, get
-from tests.support.servers import all_ready, database_node, reporting
+from tests.support.servers import all_ready, database_node, has_whole_copy, reporting
 from tools.apps import images
 from tools.apps.browser import Browser
 from tools.apps.clients import WordPress
@@ -55,13 +54,6 @@ class Blogger(Reader):
 
     def tasks(self) -> set[str]:
         return {row["id"] for row in self.site.rows("ps", "blog") if row["state"] == "running"}
-
-
-def is_copied(site: Site, written_s: float) -> bool:
-    """Return whether the standby has all writes up to this moment of the monotonic clock."""
-    passed_ms = 1_000 * (time.monotonic() - written_s)
-    (copy,) = site.rows("volume", "ls")[0]["standbys"]  # both volumes are in one group
-    return copy["lag_ms"] is not None and copy["lag_ms"] < passed_ms
 
 
 @pytest.fixture(scope="module")
@@ -115,7 +107,7 @@ def test_a_post_and_its_upload_outlive_the_first_server(reader: Blogger) -> None
     site, author = reader.site, reader.wordpress("b")
     author.log_in()
     written = {item: item.content for item in author.write("visit-1")}
-    eventually(partial(is_copied, site, time.monotonic()))
+    eventually(partial(has_whole_copy, site))
     site["a"].cut_power()
     reader.await_answers("b")
     assert "2 of 3 nodes ready" in reader.follow("grow", "Pull the plug")

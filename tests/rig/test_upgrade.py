@@ -1,12 +1,12 @@
 """`cluster upgrade` from release 0.6.0, on servers, while clients visit an app and write rows.
 
-The old release sets up both kinds of standby, and archives WAL. It runs on the Python of Debian 12
-and 13. The tests of this file build on each other.
+The old release sets up both kinds of standby, takes snapshots, retains data and archives WAL.
+It runs on the Python of Debian 12 and 13. The tests of this file build on each other.
 """
 
+import json
 import logging
 import shutil
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
@@ -18,7 +18,8 @@ from attrs import Factory, define, frozen
 
 from meshswarm import __version__
 from meshswarm.actions.hosts.build import this_build
-from meshswarm.actions.hosts.layout import BUNDLES, GO_BACK, UNIT
+from meshswarm.actions.hosts.layout import BUNDLES, GO_BACK, POOLS, UNIT
+from tests.rig import test_waiting_visitors as shop
 from tests.rig.test_hosts import PORT, Visitors
 from tests.support.dev import eventually
 from tests.support.guide import Reader
@@ -33,7 +34,7 @@ from tests.support.servers import (
 )
 from tools.rig import postgres, s3
 from tools.rig.database import more_writes, next_server
-from tools.rig.postgres import Write, Writer
+from tools.rig.postgres import Writer
 from tools.rig.servers import kept
 from tools.rig.servers.mirror import BUSYBOX, POSTGRES
 from tools.rig.servers.server import LAPTOP
@@ -68,6 +69,9 @@ services:
     stop_grace_period: 100ms
 """
 
+SHOP = json.dumps({"services": {"web": shop.WEB | {"image": BUSYBOX}}, "volumes": {"data": None}})
+"""It is behind the entry, and answers with the number of its start, which its volume counts."""
+
 
 @frozen
 class Database:
@@ -80,6 +84,10 @@ class Database:
     @property
     def service(self) -> str:
         return f"{self.stack}_db"
+
+    @property
+    def volume(self) -> str:
+        return f"{self.stack}_data"
 
     @property
     def compose(self) -> str:
@@ -165,10 +173,19 @@ class Cluster:
             ["whole"] == [x["state"] for x in self.copies(database)] for database in self.databases
         )
 
-    def is_copied(self, write: Write) -> bool:
-        """Return whether `volume ls` says that the standby of `COPIED` has this write."""
-        waited_ms = 1_000 * (time.monotonic() - write.confirmed_s)
-        return any(x["lag_ms"] is not None and x["lag_ms"] < waited_ms for x in self.copies(COPIED))
+    def settle(self, database: Database, primary: str) -> None:
+        """Let the old release deploy the database, and bring it to this server."""
+        self.deploy(database.stack, database.compose)
+        self.rows(database)
+        eventually(lambda: ["whole"] == [x["state"] for x in self.copies(database)])
+        if database_node(self.site, database.service) != primary:
+            self.old("volume", "move", database.volume, "--to", primary)
+            self.rows(database)
+
+    def copy_named(self, service: str, kind: str) -> str:
+        """Return the name of the oldest snapshot or replaced data of a service."""
+        names = self.site.meshswarm("backup", "ls", service, "-o", "name").split()
+        return [name for name in names if name.startswith(kind)][-1]
 
     @contextmanager
     def writing(self, *names: str) -> Iterator[dict[Database, Writer]]:
@@ -179,6 +196,18 @@ class Cluster:
                 database: writers.enter_context(Writer(addresses, port=database.port).writing())
                 for database in self.databases
             }
+
+
+def open_shop(made: Cluster) -> None:
+    """Deploy the shop, with a snapshot that has the word `kept` and retained data with `undone`."""
+    made.old("entry", "enable")
+    made.deploy("shop", SHOP)
+    write = partial(made.old, "exec", "-T", "shop_web", "sh", "-c")
+    write("echo kept > /d/word")
+    made.old("volume", "snapshot", "create", "shop_data")
+    write("echo undone > /d/word")
+    made.old("backup", "restore", "shop_web", made.copy_named("shop_web", "snapshot"), "--yes")
+    write("echo live > /d/word")
 
 
 @pytest.fixture(scope="module")
@@ -198,15 +227,11 @@ def old_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         eventually(partial(all_ready, site))
         made.deploy("t", WEB)
         for database in made.databases:
-            made.deploy(database.stack, database.compose)
-            made.rows(database)
+            made.settle(database, "a")
         eventually(made.is_in_sync)
-        for database in made.databases:
-            if database_node(site, database.service) != "a":
-                made.old("volume", "move", f"{database.stack}_data", "--to", "a")
-                made.rows(database)
-        eventually(made.is_in_sync)
+        open_shop(made)
         made.note("first")
+        made.old("volume", "snapshot", "create", COPIED.volume)
         site.variables |= {**storage.login, "MESHSWARM_BACKUP_PASSPHRASE": "correct horse"}
         made.old("backup", "enable", storage.repository("shop"), "--schedule=off", "--drill=off")
         # The first backup of the streamed database begins by itself.
@@ -224,30 +249,31 @@ def site(old_cluster: Cluster) -> Iterator[Site]:
         yield old_cluster.site
 
 
-def containers(site: Site) -> list[str]:
-    """Return the id of each running container, and when it has started."""
-    listing = "docker ps -q | xargs -r docker inspect --format '{{.Id}} {{.State.StartedAt}}'"
-    return sorted(
-        line for server in site.servers.values() for line in server.run(listing).splitlines()
-    )
+def containers(site: Site) -> set[str]:
+    """Return the name of each running container, and when it has started."""
+    listing = "docker ps -q | xargs -r docker inspect --format '{{.Name}} {{.State.StartedAt}}'"
+    return {line for server in site.servers.values() for line in server.run(listing).splitlines()}
 
 
-def test_it_restarts_no_container_and_loses_no_request_or_write(old_cluster, site) -> None:
+def test_it_restarts_only_converted_groups_and_loses_no_request_or_write(old_cluster, site) -> None:
     site["c"].run(f"mkdir {UNIT}.d; echo '{OWN_SETTINGS}' > {UNIT}.d/own.conf")
     before, old = containers(site), running_release(site, "c")
     addresses = [site[name].address for name in NAMES]
     with (early := Visitors(addresses, 1, 0.02)).visiting():
         eventually(lambda: len(set(early.pages[-30:])) == 3)
+    start = int(shop.post(addresses[0])[1])
     earlier_calls = len(site.meshswarm("logs", "t_caller").splitlines())
 
     with (
         Visitors(addresses, 1, 0.05).visiting() as visitors,
         old_cluster.writing(*NAMES) as writers,
+        shop.visitors(*addresses) as answers,
     ):
         for writer in writers.values():
             more_writes(writer)
-        Reader(site.home, site.variables).follow("upgrade", "Upgrade meshswarm")
-        last = {database: more_writes(writer) for database, writer in writers.items()}
+        printed = Reader(site.home, site.variables).follow("upgrade", "Upgrade meshswarm")
+        for writer in writers.values():
+            more_writes(writer)
 
     log.info(
         "requests=%d rows=%s", len(visitors.pages), [len(x.confirmed) for x in writers.values()]
@@ -256,11 +282,18 @@ def test_it_restarts_no_container_and_loses_no_request_or_write(old_cluster, sit
     for database, writer in writers.items():
         found = old_cluster.rows(database) - writer.in_doubt
         assert {write.number for write in writer.confirmed} == found
-        assert 1 == len({write.server for write in writer.confirmed})
+        assert 1 + (database is COPIED) == len({write.server for write in writer.confirmed})
+    starts = {(200, str(start)), (200, str(start + 1))}
+    assert starts == {answer for of_address in answers for answer in of_address}
     calls = site.meshswarm("logs", "t_caller").splitlines()[earlier_calls:]
     assert (True, []) == (len(calls) > 50, [line for line in calls if "FAILED" in line])
-    assert (7, before) == (len(before), containers(site)), "a streamed standby is a container too"
-    eventually(lambda: old_cluster.is_copied(last[COPIED]) and old_cluster.is_in_sync())
+    ended = sorted(line.lstrip("/").partition(".")[0] for line in before - containers(site))
+    assert [COPIED.service, "shop_web"] == ended
+    assert "install the packages rsync" in printed
+    assert "not known" not in printed, "the old release has measured the volumes"
+    mirrored = [row for row in state_of(site).volume_sets.values() if row.mirror]
+    assert [True, True] == [bool(row.synchronous) for row in mirrored]
+    eventually(old_cluster.is_in_sync)
 
     assert {__version__} == {row["version"] for row in site.rows("node", "ls")}
     assert all(this_build().name in running_release(site, name) for name in NAMES)
@@ -272,19 +305,32 @@ def test_it_restarts_no_container_and_loses_no_request_or_write(old_cluster, sit
     assert 3 == site.meshswarm("cluster", "upgrade").count("nothing to do")
 
 
-def test_the_copies_that_the_old_release_began_take_over(old_cluster, site) -> None:
+def test_snapshots_and_retained_data_open_once_the_old_pools_are_gone(old_cluster, site) -> None:
+    listing = f"find {POOLS} -maxdepth 2 -name pool.img"
+    eventually(lambda: not any(server.run(listing) for server in site.servers.values()))
+
+    def opened(service: str, kind: str, *command: str) -> str:
+        copy = old_cluster.copy_named(service, kind)
+        return site.meshswarm("backup", "open", service, copy, *command).strip()
+
+    assert "first" == opened(COPIED.service, "snapshot", "--", *PSQL, "table notes")
+    reading = ("--no-start", "--", "cat", "/d/word")
+    assert "kept" == opened("shop_web", "snapshot", *reading)
+    assert "undone" == opened("shop_web", "replaced", *reading)
+    assert "live\n" == site.meshswarm("exec", "-T", "shop_web", "cat", "/d/word")
+
+
+def test_a_takeover_afterwards_loses_nothing(old_cluster, site) -> None:
     assert {"a"} == {database_node(site, database.service) for database in old_cluster.databases}
     with old_cluster.writing("b", "c") as writers:
         last = {database: more_writes(writer) for database, writer in writers.items()}
-        eventually(partial(old_cluster.is_copied, last[COPIED]))
-        copied = {row for row in old_cluster.rows(COPIED) if row <= last[COPIED].number}
         site["a"].run("sync; echo unsynced > /unsynced")
         site["a"].cut_power()
         for database, writer in writers.items():
             next_server(writer, last[database])
 
-    assert copied <= old_cluster.rows(COPIED)
-    assert {write.number for write in writers[STREAMED].confirmed} <= old_cluster.rows(STREAMED)
+    for database, writer in writers.items():
+        assert {write.number for write in writer.confirmed} <= old_cluster.rows(database)
     site.boot("a")
     assert "" == site["a"].run("cat /unsynced 2>/dev/null || true"), "the cut was too gentle"
     eventually(lambda: all_ready(site) and old_cluster.is_in_sync())

@@ -84,7 +84,7 @@ def primary(site):
 
 
 def programs_for_tasks(server):
-    names = ("docker", "restic", "git", "keepalived", "btrfs")
+    names = ("docker", "restic", "git", "keepalived", "mkfs.xfs")
     return [name for name in names if server.try_(f"command -v {name}").returncode == 0]
 
 

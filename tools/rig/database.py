@@ -85,18 +85,8 @@ class Database:
         return primary, standby, third
 
     def copied(self, write: Write) -> Write:
-        """Wait until `volume ls` says that the standby has this write, and return the write."""
-
-        def has_it() -> bool:
-            waited_ms = 1_000 * (time.monotonic() - write.confirmed_s)
-            copies = (
-                standby
-                for row in self.cli.rows("volume", "ls")
-                for standby in row["standbys"] or ()
-            )
-            return any(copy["lag_ms"] is not None and copy["lag_ms"] < waited_ms for copy in copies)
-
-        eventually(has_it)
+        """Wait until a standby is in sync, and so has this confirmed write. Return the write."""
+        eventually(lambda: bool(self.row().synchronous))
         return write
 
     def elect(self, host: str) -> None:

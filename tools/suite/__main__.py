@@ -71,7 +71,7 @@ RIG_FILE = "tests/rig/test_{}.py"
 ON_SERVERS = {
     "guide": ("first_server", "tutorial"),
     "install": ("over_ssh",),
-    "upgrade": ("upgrade",),
+    "upgrade": ("upgrade", "upgrade_power_cut"),
     "chores": ("chores",),
     "unhealthy": ("unhealthy_hosts", "unhealthy_postgres"),
     "witness": ("witness",),
