@@ -42,6 +42,7 @@ WORLDS = {
     "mirrored": ("--world", "mirrored", "--ms", "60000"),
     "joins": ("--world", "joins", "--ms", "60000"),
     "growth": ("--world", "growth", "--ms", "60000"),
+    "conversion": ("--world", "conversion", "--ms", "60000"),
     "second-loss": ("--world", "second-loss", "--ms", "70000"),
     "second-loss-postgres": ("--world", "second-loss-postgres", "--ms", "70000"),
     "postgres": ("--world", "postgres", "--ms", "40000"),
@@ -123,8 +124,8 @@ def host_tests(markers: str) -> Part:
 def everything(run: Run) -> None:
     """Run what CI demands. There are more test processes than cores, since many tests wait."""
     computing, others = local_tests("-m", f"not ({ALONE}) and {IN_CI}")
-    seeds = {"ideal": 2, "mixed": 2, "mirrored": 5, "joins": 1, "postgres": 4, "placement": 40}
-    seeds |= {"mirror": 40}
+    seeds = {"ideal": 2, "mixed": 2, "mirrored": 3, "joins": 1, "postgres": 4, "placement": 40}
+    seeds |= {"mirror": 40, "conversion": 2}
     with run.beside(computing, *starmap(simulator, seeds.items())):
         with run.beside(*CHECKS):
             run.do(PACKAGES)
@@ -139,7 +140,7 @@ def long_stages() -> list[Stage]:
     computing, others = local_tests(*examples)
     seeds = {"ideal": 100, "mixed": 120, "mirrored": 1_500, "joins": 300, "postgres": 1_000}
     seeds |= {"growth": 200, "witness": 150, "witness-postgres": 150, "placement": 1_000}
-    seeds |= {"second-loss": 150, "second-loss-postgres": 50, "mirror": 1_000}
+    seeds |= {"second-loss": 150, "second-loss-postgres": 50, "mirror": 1_000, "conversion": 500}
     tests = {"computing": computing, "local": others, "hosts": host_tests("long")}
     tests |= {f"sim-{world}": simulator(world, count) for world, count in seeds.items()}
     chaos = Part("long-chaos", ("-m", "tools.chaos", "--minutes", "10"))

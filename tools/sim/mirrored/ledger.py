@@ -93,7 +93,6 @@ class MirrorLedger(Ledger):
         super().entry(before, after, changed)
         for key in sorted(key for table, key in changed if table is Table.VOLUME_SETS):
             if (row := after.volume_sets.get(key)) is not None:
-                assert row.mirror is not None, f"{row.title} is not mirrored"
                 self._check_synchronous(row)
                 for kept in row.kept:
                     self._asked.setdefault((row.id, kept.name), dict(self.confirmed))
@@ -110,7 +109,9 @@ class MirrorLedger(Ledger):
         self._trace.log(f"takeover ({kind})", f"{new.title}: {switch}")
         now_ms, synced = self._hosts[old.primary].clock.now_ms, self._synced(old)
         is_restore = switch.kind is TakeoverKind.RESTORE
-        base = self._earlier_data(new) if is_restore else self._data(new.primary, new.id)
+        base = self._base_of(new)
+        if is_restore:
+            self._check_restored(new, base)
         if not is_restore and switch.lost_ms == 0:
             if not has_all(base, synced):
                 raise Violation(f"a takeover lacks synced writes of epoch {old.epoch}")
@@ -124,19 +125,22 @@ class MirrorLedger(Ledger):
         self._owed[old.id, old.epoch] = {} if is_unused else synced
         self.confirmed |= {name: base.get(name, ()) for name in new.names}
 
-    def _earlier_data(self, row: VolumeGroup) -> Data:
-        """Return the snapshot or the retained data to which a group returns."""
+    def _base_of(self, row: VolumeGroup) -> Data:
+        """Return the retained data, the snapshot or the copy with which an epoch begins."""
         if row.base.startswith(RETAINED_PREFIX):
             key = row.id, int(row.base.removeprefix(RETAINED_PREFIX))
-            data = self._read(row.primary, self.pools[row.primary].retained.get(key))
+            return self._read(row.primary, self.pools[row.primary].retained.get(key))
+        names = (image_name(kept.position) for kept in row.kept if kept.name == row.base)
+        return self._data(row.primary, row.id, next(names, IMAGE))
+
+    def _check_restored(self, row: VolumeGroup, base: Data) -> None:
+        if row.base.startswith(RETAINED_PREFIX):
+            key = row.id, int(row.base.removeprefix(RETAINED_PREFIX))
             wanted, self._owed[key] = self._owed[key], {}
         else:
-            (snapshot,) = (snapshot for snapshot in row.kept if snapshot.name == row.base)
-            data = self._data(row.primary, row.id, image_name(snapshot.position))
             wanted = self._asked[row.id, row.base]
-        if not has_all(data, {name: wanted.get(name, ()) for name in row.names}):
+        if not has_all(base, {name: wanted.get(name, ()) for name in row.names}):
             raise Violation(f"{row.base} on {row.primary} lacks earlier writes")
-        return data
 
     def _check_allowed(self, old: VolumeGroup, switch: Switch, base: Data) -> None:
         assert old.takeover is not None, "a switch ends a takeover"
@@ -154,22 +158,27 @@ class MirrorLedger(Ledger):
 
     # --- at rest ----------------------------------------------------------------------------------
 
+    def _retained(self) -> Iterator[tuple[tuple[str, int | str], Data]]:
+        """Yield all retained data, with its group and its epoch or the name of its snapshot."""
+        for node_id, pool in self.pools.items():
+            yield from ((key, self._read(node_id, image)) for key, image in pool.retained.items())
+
     def unsettled(self) -> Iterator[str]:
         """Yield what is not whole yet."""
         yield from super().unsettled()
-        retained = [
-            (x, *entry) for x, pool in self.pools.items() for entry in pool.retained.items()
-        ]
+        retained = list(self._retained())
         for (group_id, epoch), writes in self._owed.items():
-            images = ((x, image) for x, key, image in retained if key[0] == group_id)
-            if writes and not any(has_all(self._read(*image), writes) for image in images):
+            found = (data for key, data in retained if key[0] == group_id)
+            if writes and not any(has_all(data, writes) for data in found):
                 yield f"no node has retained the writes of epoch {epoch}"
-        for _, name in sorted(self._stranded - {key for _, key, _ in retained}):
+        for _, name in sorted(self._stranded - {key for key, _ in retained}):
             yield f"no node has retained the snapshot {name}"
         for node_id, pool in self.pools.items():
             for group_id, store in pool.stores.items():
                 row = self.view.volume_sets.get(group_id)
                 if row is None or not row.concerns(node_id):
                     yield from [f"{node_id} has a copy of {group_id}"] if store.images else ()
-                elif {*snapshots_in(store.images)} != {kept.position for kept in row.kept}:
+                elif row.mirror and {*snapshots_in(store.images)} != {
+                    kept.position for kept in row.kept
+                }:
                     yield f"{node_id} has other snapshots than {row.title}"

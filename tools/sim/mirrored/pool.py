@@ -25,9 +25,12 @@ from tools.sim.standby.storage import SimVolumes
 REQUEST_MS = 8
 """The longest time that a request needs to reach the mirror process."""
 
+FILL_MS, QUICK_FILL_MS = 2_500, 500
+"""The longest time in which a conversion copies half of the data, or half of a difference."""
+
 
 class SimMirrors(SimVolumes):
-    """The `Mirrors` of one process of a node. A request goes on if that process ends."""
+    """The `Mirrors` and `Filler` of a node's process. A request goes on if that process ends."""
 
     def __init__(self, owner: MirroredHost, loop: EventLoop, rng: random.Random) -> None:
         super().__init__(owner.host.storage, loop, rng, owner.host.in_use)
@@ -204,6 +207,28 @@ class SimMirrors(SimVolumes):
         self._refuse_used(names)
         for name in names:
             await self.hide(group_id, name)
+
+    # --- conversions ------------------------------------------------------------------------------
+
+    async def fill(self, group_id: str, snapshot: str | None, *, is_quick: bool = False) -> None:
+        """Make the image equal to data of the old pool. It is wrong for a while before."""
+        storage = self._storage
+        if snapshot is None and group_id in storage.live:
+            data = dict(storage.live[group_id].data)
+        elif snapshot in storage.snapshots.get(group_id, {}):
+            data = dict(storage.snapshots[group_id][snapshot])
+        else:
+            raise Unavailable("the old pool lacks that data")
+        await self.mount(group_id)
+        mount = self._mounted(group_id)
+        for state in ({name: writes[: len(writes) // 2] for name, writes in data.items()}, data):
+            await self._loop.sleep(self._rng.randrange(QUICK_FILL_MS if is_quick else FILL_MS))
+            await self._work()
+            mount.data = state
+            await self._ask(group_id, lambda _: mount.sync())
+
+    async def forget(self, group_id: str) -> None:
+        """Delete nothing, since `fill` keeps no copy."""
 
     # --- snapshots and retained data --------------------------------------------------------------
 

@@ -6,7 +6,6 @@ from functools import partial
 
 from meshswarm.agent.task_record import Exit, Start
 from meshswarm.features.standby.agent.mirror.messages import VolumeState
-from meshswarm.features.standby.agent.mirrored.mirrors import Mirrors
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import Host, Shape
 from meshswarm.forecast.ideal_agent import Verb
@@ -50,7 +49,7 @@ class MirroredWorld(StandbyWorld):
             ledger.pools[host.id] = MirroredHost(host, self.overlay)
         return parts
 
-    def mirrors_of(self, host: StandbyHost, loop: EventLoop, rng: random.Random) -> Mirrors | None:
+    def mirrors_of(self, host: StandbyHost, loop: EventLoop, rng: random.Random) -> SimMirrors:
         """Return the link of a new process to its host's mirror process."""
         mirrors = SimMirrors(self.overlay.hosts[host.id], loop, rng)
         self.agents[host.id].symptoms.sources.append(mirrors.condition)
@@ -60,8 +59,8 @@ class MirroredWorld(StandbyWorld):
         self, host: Host, loop: EventLoop, failed: Callable[[Exception], None]
     ) -> Process:
         process = super()._new_process(host, loop, failed)
-        if self._notices_cuts and (primaries := self.keepers[host.id]._mirrored):
-            primaries.is_cut_off = partial(self._is_cut_off, host.id)
+        if self._notices_cuts:
+            self.keepers[host.id]._mirrored.is_cut_off = partial(self._is_cut_off, host.id)
         return process
 
     async def _is_cut_off(self, node_id: NodeId) -> bool:
@@ -89,6 +88,8 @@ class MirroredWorld(StandbyWorld):
             if name not in host.storage.shown:
                 host.storage.plain.setdefault(name, ())
                 continue
+            if host.storage.old_data_of(name) is not None:
+                continue
             group = self.overlay.hosts[node_id].groups.get(host.storage.shown[name])
             if group and group.mount and group.mount.state is VolumeState.MOUNTED:
                 self.ledger.mounts[task_id, name] = group.mount
@@ -115,10 +116,10 @@ class MirroredWorld(StandbyWorld):
                     place[name] = (*place.get(name, ()), self.clock.now_ms)
                     if name not in served:
                         ledger.unheard.add((name, self.clock.now_ms))
-                    if mount is None:
-                        ledger.confirmed[name] = place[name]
-                    else:
+                    if mount is not None:
                         written[mount] = None
+                    elif name in served or place is host.storage.plain:
+                        ledger.confirmed[name] = place[name]
         for mount in written:
             mount.commit((lambda _: None) if self.rng.random() < SYNCED_SHARE else None)
         ledger.check_answering()

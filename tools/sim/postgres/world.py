@@ -12,6 +12,9 @@ from meshswarm.forecast.trace import Listener
 from meshswarm.ids import NodeId
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import StandbyPolicy
+from tools.sim.mirrored.journal import Journal
+from tools.sim.mirrored.pool import SimMirrors
+from tools.sim.mirrored.process import MirroredHost, Overlay
 from tools.sim.postgres.ledger import StreamLedger
 from tools.sim.postgres.servers import VOLUME, Postgres, Running, SimServers
 from tools.sim.standby.faults import Fault, StandbyFaults
@@ -42,6 +45,11 @@ class StreamWorld(StandbyWorld):
     def servers_of(self, host: StandbyHost, loop: EventLoop, rng: random.Random) -> Servers | None:
         """Return the PostgreSQL servers of a new process."""
         return SimServers(host.id, self.postgres, loop, rng)
+
+    def mirrors_of(self, host: StandbyHost, loop: EventLoop, rng: random.Random) -> SimMirrors:
+        """Return a mirror process that stays unused."""
+        overlay = Overlay(self.post, Journal(), on_flushed=lambda mount, data: None)
+        return SimMirrors(MirroredHost(host, overlay), loop, rng)
 
     def kill(self, node_id: NodeId, *, power: bool = False) -> None:
         """End the node's process. With `power`, its servers end too."""

@@ -90,7 +90,8 @@ class Ledger(ControlChecker, ABC):
             if row.takeover or row.moves_to or row.dropped or row.obstacle or not row.is_ready:
                 yield f"not done: {_in_words(row)}"
             whole = [standby for standby in row.standbys if standby.state is CopyState.WHOLE]
-            if not len(whole) == len(row.standbys) == min(row.policy.copies, pools - 1):
+            wanted = min(row.policy.copies, pools - 1)
+            if not (row.is_unconverted or len(whole) == len(row.standbys) == wanted):
                 yield f"other standbys than wanted: {_in_words(row)}"
             for name, writes in self._synced(row).items() if row.services else ():
                 if max(writes, default=0) < now_ms - HANG_MS:
@@ -113,6 +114,7 @@ def _in_words(row: VolumeGroup) -> str:
     notes = (
         "" if row.is_ready else "not ready",
         f"round {row.mirror.round} with [{' '.join(row.synchronous)}]" if row.mirror else "",
+        "converts" if row.conversion else "",
         f"drops {' '.join(row.dropped)}" if row.dropped else "",
         f"moves to {row.moves_to}" if row.moves_to else "",
         f"{takeover.kind.value} {takeover.number} {takeover.snapshot}" if takeover else "",

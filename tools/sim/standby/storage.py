@@ -8,7 +8,7 @@ from attrs import Factory, define
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.features.standby.agent.pools.interface import Contents
 from meshswarm.forecast.clock import EventLoop
-from meshswarm.model.standby import PoolFacts
+from meshswarm.model.standby import RETAINED_PREFIX, PoolFacts
 from meshswarm.model.standby_messages import RetainedData
 
 History = tuple[int, ...]
@@ -66,6 +66,19 @@ class Storage:
         """Whether the host can keep volume groups."""
         return not self.facts.mirror_obstacle
 
+    def old_data_of(self, volume: str) -> Live | None:
+        """Return the live data that the volume shows, unless that lies in an image."""
+        return self.live.get(self.shown.get(volume, ""))
+
+    def base_of(self, group_id: str, name: str) -> Data | None:
+        """Return a snapshot or retained data, by the name that an epoch's base has."""
+        retained = {
+            f"{RETAINED_PREFIX}{live.epoch}": live.data
+            for live in self.retained_data
+            if live.group_id == group_id
+        }
+        return (self.snapshots.get(group_id, {}) | retained).get(name)
+
     def place_of(self, volume: str) -> Data:
         """Return the data that a task changes by writing to this volume."""
         return self.live[self.shown[volume]].data if volume in self.shown else self.plain
@@ -120,15 +133,16 @@ class SimVolumes:
 
 
 class SimPool(SimVolumes):
-    """The `Pool` of one process."""
+    """The `OldPool` of one process."""
 
     def _snapshots(self, group_id: str) -> dict[str, Data]:
         return self._storage.snapshots.setdefault(group_id, {})
 
     def _snapshot(self, group_id: str, name: str | None) -> Data:
-        if name is not None and name not in self._snapshots(group_id):
+        data = {} if name is None else self._storage.base_of(group_id, name)
+        if data is None:
             raise Unavailable(f"there is no snapshot {name}")
-        return {} if name is None else dict(self._snapshots(group_id)[name])
+        return dict(data)
 
     def _live(self, group_id: str) -> Live:
         if group_id not in self._storage.live:

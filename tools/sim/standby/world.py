@@ -14,7 +14,6 @@ from meshswarm.cluster.settings import ClusterSettings
 from meshswarm.features.standby import access
 from meshswarm.features.standby.agent.deputy import stand_in
 from meshswarm.features.standby.agent.keeper import GroupKeeper
-from meshswarm.features.standby.agent.mirrored.mirrors import Mirrors
 from meshswarm.features.standby.agent.streams.servers import Servers
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.forecast.hosts import HEARTBEAT_MS, Host, Shape
@@ -27,6 +26,7 @@ from meshswarm.model.roster import Roster
 from meshswarm.model.service import RuntimeKind
 from tools.sim.endpoint import SimEndpoint
 from tools.sim.journal import CLUSTER
+from tools.sim.mirrored.pool import SimMirrors
 from tools.sim.network import Destination
 from tools.sim.process import Process, SharedParts
 from tools.sim.standby.hosts import Post, SimDatagrams, SimFence, StandbyHost, UnhealthyRuntime
@@ -85,9 +85,9 @@ class StandbyWorld(World, ABC):
         """Return the PostgreSQL servers of a new process; None, since this world has none."""
         return None
 
-    def mirrors_of(self, host: StandbyHost, loop: EventLoop, rng: random.Random) -> Mirrors | None:
-        """Return the mirrors of a new process; None, since this world has none."""
-        return None
+    @abstractmethod
+    def mirrors_of(self, host: StandbyHost, loop: EventLoop, rng: random.Random) -> SimMirrors:
+        """Return the link of a new process to its host's mirror process."""
 
     def kill(self, node_id: NodeId, *, power: bool = False) -> None:
         """End the node's process, if it runs. With `power`, the whole host ends."""
@@ -175,12 +175,12 @@ class _StandbyProcess(Process):
         pool = SimPool(host.storage, loop, rng, host.in_use)
         host.dismiss_deputy()
         agent.symptoms.sources += [partial(host.condition, kind) for kind in ConditionKind]
-        keeper = world.keepers[host.id] = GroupKeeper(
-            agent,
-            pool,
+        mirrors, datagrams = (
+            world.mirrors_of(host, loop, rng),
             SimDatagrams(world.post, host.id, loop),
-            servers=world.servers_of(host, loop, rng),
-            mirrors=world.mirrors_of(host, loop, rng),
+        )
+        keeper = world.keepers[host.id] = GroupKeeper(
+            agent, mirrors, pool, mirrors, datagrams, servers=world.servers_of(host, loop, rng)
         )
         agent.supervisor.volume_groups, agent.parts["volume groups"] = keeper, keeper.run
         return agent
