@@ -66,6 +66,8 @@ class RetainedData:
     """Whether its node deletes it after `REPLACED_DAYS`, as releases 0.5 and 0.6 do."""
     snapshot_label: str | None = None
     """The label of the kept snapshot that the data was; None if it was live data."""
+    is_unconverted: bool = False
+    """Whether it lies in a pool of release 0.6."""
 
 
 @frozen(kw_only=True)

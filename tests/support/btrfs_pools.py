@@ -100,11 +100,12 @@ class Host:
     def close(self):
         for container in self.api.containers.list(all=True, filters={"volume": self.name}):
             container.remove(force=True)
+        for mirrors in (pool for pool in self.pools if isinstance(pool, MirrorPool)):
+            mirrors._engine.take_away(self.name)
+            asyncio.run(mirrors._client.stop())
         for volume in self.api.volumes.list(filters={"name": self.name}):
             volume.remove()
         for pool in self.pools:
-            if isinstance(pool, MirrorPool):
-                asyncio.run(pool._client.stop())
             pool._engine.close()
         self.api.close()
         self.unmount()

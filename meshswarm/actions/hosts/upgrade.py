@@ -66,10 +66,6 @@ def plan_upgrade(
         for host in hosts
         for caution in (*cautions(host.facts), *docker_cautions(host.facts, goal))
     ]
-    for host in hosts:
-        if retained_bytes := sizes.retained.get(_member(host, health).id):
-            words = f"let the node convert {size(retained_bytes)} of retained data, by itself"
-            of_nodes[host.name].append(words)
     return Plan(
         steps=of_nodes | planned(health.view, convertible(hosts, health), sizes),
         warnings=[

@@ -19,10 +19,12 @@ from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import ItemKind
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.standby_messages import CONVERT_RETAINED
+from meshswarm.store.lookups.backups import restores_under_way
 from meshswarm.store.lookups.standby import find_volume_group, members_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.standby import ConvertVolumeGroup
-from meshswarm.store.versions import is_earlier
+from meshswarm.store.versions import RELEASE, is_earlier, managers_know
 from meshswarm.store.view import View
 
 AGAIN = "meshswarm cluster upgrade --volumes"
@@ -74,19 +76,26 @@ async def measure(client: Client, view: View) -> Sizes:
         sizes = [found for name in row.names if (found := known.get(name)) is not None]
         if len(sizes) == len(row.names):
             groups[row.id] = sum(sizes)
-    if any(map(is_earlier, view.nodes.values())):
-        streamed = {row.id for row in view.volume_sets.values() if row.policy.streams}
-        for node, data in (await retained_data(client, view))[0]:
-            if is_earlier(node) and data.group_id not in streamed:
-                retained[node.id] += data.size_bytes or 0
+    streamed = {row.id for row in view.volume_sets.values() if row.policy.streams}
+    for node, data in (await retained_data(client, view))[0]:
+        if data.is_unconverted or (is_earlier(node) and data.group_id not in streamed):
+            retained[node.id] += data.size_bytes or 0
     return Sizes(groups=groups, retained=retained)
 
 
 def planned(view: View, rows: Sequence[VolumeGroup], sizes: Sizes) -> dict[str, list[str]]:
-    """Return the steps of each group's conversion, in words."""
-    return {
+    """Return the steps of each group's conversion, and those for retained data, in words."""
+    of_groups = {
         f"volume group {row.title}": list(_steps(view, row, sizes.groups.get(row.id)))
         for row in rows
+    }
+    return of_groups | {
+        f"retained data on {name_of(view, node_id)}": [
+            f"copy it into the new volume pool, which takes up to {size(data_bytes)} there"
+            if data_bytes
+            else "copy it into the new volume pool"
+        ]
+        for node_id, data_bytes in sorted(sizes.retained.items())
     }
 
 
@@ -123,7 +132,8 @@ def check_releases(view: View, rows: Sequence[VolumeGroup]) -> None:
 async def convert_all(client: Client, ids: Sequence[str], patience_s: float, tell: Tell) -> None:
     """Convert these groups in turn, each until its tasks run and its copy is in sync.
 
-    Copying has no time limit. `patience_s` limits the wait for tasks, and for nodes with a fault.
+    The retained data of all converted or ended groups follows. Copying has no time limit.
+    `patience_s` limits the wait for tasks, and for nodes with a fault.
 
     :raises MeshswarmError: after the last group, with the state of each one that has failed.
     """
@@ -137,12 +147,35 @@ async def convert_all(client: Client, ids: Sequence[str], patience_s: float, tel
         except MeshswarmError as error:
             failures.append("; ".join([f"{row.title}: {error.message}", *error.details]))
             tell(warning(failures[-1]))
-    if failures:
+    said = f"the conversion of {count(len(failures), 'volume group')} of {len(ids)} is not done"
+    left = await _convert_retained(client, tell)
+    if failures or left:
         raise MeshswarmError(
-            f"the conversion of {count(len(failures), 'volume group')} of {len(ids)} is not done",
-            details=failures,
+            said if failures else "some retained data stays in its old pool, where it can be used",
+            details=[*failures, *left],
             hint=f"`meshswarm status` says what helps, and `{AGAIN}` converts the rest",
         )
+
+
+async def _convert_retained(client: Client, tell: Tell) -> list[str]:
+    """Let each node convert its retained data. Return a sentence for each that has failed."""
+    view, failures = await client.read(), list[str]()
+    if not managers_know(view, RELEASE):
+        return failures
+    staying = [row.id for row in unconverted(view)]
+    found, _ = await retained_data(client, view)
+    old = {node.id for node, data in found if data.is_unconverted and data.group_id not in staying}
+    for node in (node for node in view.sorted_nodes() if node.id in old):
+        try:
+            if any(restore.origin for restore in restores_under_way(view)):
+                raise Conflict("a copy is open, or is being restored")
+            tell(info(f"{node.name} converts its retained data"))
+            async with (await client.reach(node.id)).stream(CONVERT_RETAINED, staying) as parts:
+                done = [part.body async for part in parts]
+            tell(info(f"{node.name} has converted {count(len(done), 'part')} of retained data"))
+        except MeshswarmError as error:
+            failures.append(f"retained data on {node.name}: {error.sentence}")
+    return failures
 
 
 async def _convert(client: Client, row: VolumeGroup, patience_s: float, tell: Tell) -> None:

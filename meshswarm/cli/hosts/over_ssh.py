@@ -185,19 +185,19 @@ def convert_volumes(options: Options, chosen: Choices) -> None:
     """Convert the volume groups of release 0.6, on hosts that are upgraded already."""
     asking = partial(ask, options)
     view = asking(lambda client: client.read())
-    if not (rows := conversions.unconverted(view)):
+    rows, sizes = conversions.unconverted(view), asking(partial(conversions.measure, view=view))
+    if not rows and not sizes.retained:
         say("no volume group of release 0.6 is left")
         return
     conversions.check_releases(view, rows)
-    sizes = asking(partial(conversions.measure, view=view))
     plan = Plan(steps=conversions.planned(view, rows, sizes))
     if agree(plan, yes=chosen.yes, dry_run=chosen.dry_run):
         _convert(rows, asking, chosen)
 
 
 def _convert(rows: Sequence[VolumeGroup], asking: Ask, chosen: Choices) -> None:
-    if ids := [row.id for row in rows]:
-        asking(lambda client: conversions.convert_all(client, ids, chosen.timeout_s, say_notice))
+    ids = [row.id for row in rows]
+    asking(lambda client: conversions.convert_all(client, ids, chosen.timeout_s, say_notice))
 
 
 def reboot_cluster(

@@ -6,6 +6,8 @@ from contextlib import AbstractAsyncContextManager, aclosing
 from pathlib import Path
 from typing import Protocol
 
+from attrs import evolve
+
 from meshswarm.agent.volumes import folders
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.standby.agent.mirrored.mirror_pool import OPENED, MirrorPool
@@ -71,7 +73,8 @@ class RetainedCalls:
         found: list[RetainedData] = []
         for pool in self._pools:
             async with pool.used():
-                found += await asyncio.to_thread(retained_in, pool.root / "asides")
+                own = await asyncio.to_thread(retained_in, pool.root / "asides")
+            found += (evolve(part, is_unconverted=isinstance(pool, BtrfsPool)) for part in own)
         found.sort(key=lambda retained: -retained.at_ms)
         return Reply(codec.unstructure(found[:MAX_LISTED], list[RetainedData]))
 
