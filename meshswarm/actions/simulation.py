@@ -9,13 +9,11 @@ from meshswarm.actions.events import Tell, ignore
 from meshswarm.actions.registries.pins import with_known_digests
 from meshswarm.actions.stacks.contents import trial_commands
 from meshswarm.actions.stacks.prepare import Choices, checked_stack
-from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.answers import Answer, leader_of
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.forecast.forecast import Managers, Question
-from meshswarm.forecast.standby import Lags
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.store.commands import Command, PutStack, ScaleService, UpdateNode
 from meshswarm.store.view import View
@@ -62,11 +60,6 @@ async def state_and_managers(client: Client) -> tuple[View, list[Answer]]:
         view = group.create_task(client.read(), name="read everything")
         answers = group.create_task(client.statuses(), name="ask managers")
     return view.result(), answers.result()
-
-
-async def lags_of(client: Client, view: View) -> Lags:
-    """Return the present lag of each standby copy whose node answers."""
-    return {key: status.lag_ms for key, status in (await copy_statuses(client, view)).items()}
 
 
 def _managers(view: View, answers: Sequence[Answer]) -> Managers:

@@ -11,11 +11,10 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, 
 from functools import partial
 from typing import Any
 
-from attrs import evolve, frozen
+from attrs import frozen
 
 from meshswarm.actions.child import Caller, Order, connected, send, serve
 from meshswarm.actions.events import Event, Notice, Progress, Tell, info, warn
-from meshswarm.answers import Answer
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid, first_of
 from meshswarm.formats import codec
@@ -30,7 +29,7 @@ lazy from meshswarm.actions.logs.order import Line
 lazy from meshswarm.actions.logs.read import LogRequest, read_logs
 lazy from meshswarm.actions.nodes.availability import set_availability
 lazy from meshswarm.actions.services import verbs
-lazy from meshswarm.actions.simulation import lags_of, question_of, state_and_managers
+lazy from meshswarm.actions.simulation import question_of, state_and_managers
 lazy from meshswarm.actions.stacks import rollback
 lazy from meshswarm.actions.stacks.deploy import deploy as deploy_stack
 lazy from meshswarm.actions.stacks.dry_run import PlannedService
@@ -179,18 +178,13 @@ OTHERS_S = 20.0
 
 def what_if(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     """Yield the forecast for the first of the order's nodes, then an outcome for each other one."""
-
-    async def read(client: Client) -> tuple[View, list[Answer], Mapping[Any, int | None]]:
-        view, answers = await state_and_managers(client)
-        return view, answers, await lags_of(client, view) if view.volume_sets else {}
-
-    view, answers, lags = options.ask(read)
+    view, answers = options.ask(state_and_managers)
     began = time.monotonic()
     for number, node in enumerate(order["nodes"]):
         if number and time.monotonic() - began > OTHERS_S:
             return
         kill, drain = ([node], []) if order["event"] == "kill" else ([], [node])
-        question = evolve(question_of(view, answers, kill=kill, drain=drain), lags=lags)
+        question = question_of(view, answers, kill=kill, drain=drain)
         found = forecast(view, question, now_ms())
         # Tasks that fail and restart by themselves are not part of the answer.
         rows = [row for row in slot_rows(found) if row.served]

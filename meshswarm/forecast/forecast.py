@@ -22,7 +22,7 @@ from meshswarm.forecast.imported_cluster import Assumptions, Programs, imported_
 from meshswarm.forecast.load_forecast import Load, SimulatedAutoscaler
 from meshswarm.forecast.outage_log import Meter, OutageLog
 from meshswarm.forecast.pool_forecast import AssumedProvider, SimulatedPools
-from meshswarm.forecast.standby import Lags, SimulatedGroups
+from meshswarm.forecast.standby import SimulatedGroups
 from meshswarm.forecast.trace import Trace, unlogged
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import Node, NodeState
@@ -80,7 +80,6 @@ class Question:
     """The load that autoscaled services follow. With None, they keep their replicas."""
     providers: Mapping[str, AssumedProvider] = Factory(dict)
     """The pools that add and remove nodes, by name. Other pools keep their nodes."""
-    lags: Lags = Factory(dict)
 
 
 def forecast(view: View, question: Question, now_ms: int) -> Forecast:
@@ -142,7 +141,7 @@ class _Model:
         self.ideal.observers.append(self.outages.entry)
         self._programs = Programs(lambda: self.ideal.view, self.clock, question.assumed)
         self._hosts: dict[NodeId, Host] = {}
-        self._groups = SimulatedGroups(self.ideal, self.outages, self._hosts, question.lags, now_ms)
+        self._groups = SimulatedGroups(self.ideal, self.outages, self._hosts, now_ms)
         for node in view.sorted_nodes():
             if node.state is not NodeState.DOWN:
                 self.start_host(node)

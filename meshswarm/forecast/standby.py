@@ -1,10 +1,9 @@
 """Stand in for the primaries and standbys of volume groups, and say what became of each group.
 
-No data is copied. A copy by snapshots has the lag that its node has reported, and a node that
-reports an obstacle keeps it, also one to the start of the services.
+No data is copied. A node that reports an obstacle keeps it, also one to the start of the services.
 """
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Sequence
 
 from attrs import evolve
 
@@ -14,7 +13,15 @@ from meshswarm.forecast.ideal import IdealManagers
 from meshswarm.forecast.outage_log import Meter, OutageLog
 from meshswarm.formats.wording import seconds, span
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import Copying, CopyState, Standby, VolumeGroup, snapshot_name
+from meshswarm.model.standby import (
+    Conversion,
+    Copying,
+    CopyState,
+    Standby,
+    TakeoverKind,
+    VolumeGroup,
+    snapshot_name,
+)
 from meshswarm.model.task import TaskState
 from meshswarm.reports.explain.standby import switched
 from meshswarm.reports.feature_events import group_changes
@@ -27,6 +34,7 @@ from meshswarm.store.lookups.standby import sorted_groups, volume_groups_of, why
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.topics.standby import (
     GroupReport,
+    ReportConversion,
     ReportDropped,
     ReportFenced,
     ReportMirror,
@@ -39,31 +47,20 @@ from meshswarm.store.view import View
 COPY_MS = 30_000
 """How long a copy is assumed to take until it is in sync."""
 
-USUAL_LAG_MS = 2_000
-"""The lag of a copy that is in sync, if its node was not asked or has not answered."""
-
 STEP_MS = 500
 """The time between two reports of a node."""
 
 PAUSE_MS = {Copying.MIRROR: 3_000, Copying.STREAM: STALL_MS}
 """How long commits wait for a synchronous standby that has died, until the log has withdrawn it."""
 
-Lags = Mapping[tuple[str, NodeId], int | None]
-"""The lag of copies by volume group and node, in milliseconds; None if it is not known."""
-
 
 class SimulatedGroups:
     """The work of all running hosts on their groups. It is also each agent's `VolumeGroups`."""
 
     def __init__(
-        self,
-        ideal: IdealManagers,
-        outages: OutageLog,
-        up: Container[NodeId],
-        lags: Lags,
-        now_ms: int,
+        self, ideal: IdealManagers, outages: OutageLog, up: Container[NodeId], now_ms: int
     ) -> None:
-        self._ideal, self._outages, self._up, self._lags = ideal, outages, up, lags
+        self._ideal, self._outages, self._up = ideal, outages, up
         self._before, self._began_ms = ideal.view, now_ms
         self._is_looking = False
         ideal.observers.append(self._entry)
@@ -108,8 +105,11 @@ class SimulatedGroups:
             for report in self._reports(row):
                 if report.node_id in self._up and self._ideal.has_leader:
                     self._ideal.submit(report)
-            if row.takeover or any(
-                standby.state is not CopyState.WHOLE for standby in row.standbys
+            copies = () if row.is_unconverted else row.standbys
+            if (
+                row.takeover
+                or row.conversion
+                or any(x.state is not CopyState.WHOLE for x in copies)
             ):
                 self._look_soon()  # only these wait for time to pass
 
@@ -123,6 +123,12 @@ class SimulatedGroups:
         if takeover and row.is_seized:
             if not takeover.is_stopped:
                 yield ReportFenced(id=row.id, node_id=row.primary, takeover=takeover.number)
+        elif (
+            row.conversion
+            and row.is_ready
+            and (not takeover or takeover.kind is TakeoverKind.CONVERSION)
+        ):
+            yield from self._of_conversion(row, row.conversion)
         elif is_free and takeover and takeover.is_stopped and not takeover.snapshot:
             yield evolve(report, takeover=takeover.number, snapshot=last)
         elif is_free and not row.is_ready and not row.is_ended:
@@ -133,6 +139,16 @@ class SimulatedGroups:
             yield from self._of_stream(row)
         if row.mirror is not None and not refuses_epoch(row):
             yield from self._of_mirror(row, row.mirror.round)
+
+    def _of_conversion(self, row: VolumeGroup, work: Conversion) -> Iterator[ReportConversion]:
+        """Finish a conversion, which takes as long as a copy. Its last difference takes no time."""
+        positions = {snapshot.name: number for number, snapshot in enumerate(row.kept, 1)}
+        report = ReportConversion(id=row.id, node_id=row.primary, began_ms=work.began_ms)
+        report = evolve(report, positions=positions, is_copied=True)
+        if row.takeover and row.takeover.is_stopped:
+            yield evolve(report, takeover=row.takeover.number)
+        elif not row.takeover and self._ideal.log_time_ms() >= self._began_ms + COPY_MS:
+            yield report
 
     def _of_mirror(self, row: VolumeGroup, number: int) -> Iterator[ReportMirror]:
         """Name the synchronous standbys. A catch-up that is under way takes as long as a copy."""
@@ -166,18 +182,15 @@ class SimulatedGroups:
             and standby.offer is None
             and standby.state is not CopyState.COPYING
         ):
-            usual_ms = USUAL_LAG_MS if standby.state is CopyState.WHOLE else None
-            lag_ms = self._lags.get((row.id, standby.node_id), usual_ms)
-            silent_ms = now_ms - takeover.last_seen_ms
-            if (row.id, standby.node_id) in self._lags and lag_ms is not None:
-                lag_ms -= max(0, self._began_ms - takeover.last_seen_ms)  # it has grown since
-            age_ms = None if lag_ms is None else silent_ms + lag_ms
-            if silent_ms >= binding_of(row):
-                report = evolve(
-                    report, age_ms=age_ms, silent_ms=silent_ms, obstacle=standby.obstacle
-                )
+            if (silent_ms := now_ms - takeover.last_seen_ms) >= binding_of(row):
+                report = evolve(report, silent_ms=silent_ms, obstacle=standby.obstacle)
                 yield evolve(report, takeover=takeover.number, snapshot=last)
-        elif standby.obstacle or row.primary not in self._up or not row.is_ready:
+        elif (
+            standby.obstacle
+            or row.primary not in self._up
+            or not row.is_ready
+            or row.is_unconverted
+        ):
             return
         elif (
             takeover
@@ -186,9 +199,7 @@ class SimulatedGroups:
             and not standby.offer
         ):
             yield evolve(report, takeover=takeover.number, snapshot=takeover.snapshot)
-        elif row.copying is not Copying.UNCONVERTED and standby.state is CopyState.BEHIND:
-            return
-        elif standby.state is not CopyState.WHOLE and now_ms >= whole_ms:
+        elif standby.state is CopyState.COPYING and now_ms >= whole_ms:
             yield evolve(report, state=CopyState.WHOLE)
 
     def outcomes(self, service: str, meter: Meter) -> Iterator[str]:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from attrs import evolve, frozen
 
 from meshswarm.answers import Answer
+from meshswarm.control.standby.prospects import CONVERT
 from meshswarm.control.volumes.host_volumes import writes_data
 from meshswarm.entry.services import hosts_of, served_labels
 from meshswarm.features.entry.decide.address import can_hold, nodes_for
@@ -18,7 +19,7 @@ from meshswarm.forecast.forecast_result import ServiceForecast
 from meshswarm.forecast.imported_cluster import Assumptions
 from meshswarm.forecast.narrowing import narrowed
 from meshswarm.forecast.outage_log import wanted
-from meshswarm.forecast.standby import PAUSE_MS, USUAL_LAG_MS, Lags
+from meshswarm.forecast.standby import PAUSE_MS
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.databases import buffering_of, database_of
@@ -26,7 +27,7 @@ from meshswarm.model.entry import DNS_TTL_S, ENTRY
 from meshswarm.model.file import Config, FileKind
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Service, ServiceSpec
-from meshswarm.model.standby import PROTECTION, Copying, CopyState, Protection, VolumeGroup
+from meshswarm.model.standby import PROTECTION, CopyState, Protection, VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume import LostNode
 from meshswarm.reports.problems.managers import broken_links, needed_managers
@@ -44,9 +45,6 @@ from meshswarm.store.view import View
 
 SPAN_MS = 240_000
 """A service that is not back after this time counts as staying down."""
-
-INTERVAL_MS = 2_000
-"""How often a standby fetches a snapshot."""
 
 AFTER_CUT = Assumptions(start_ms=5_000)
 """A host that takes over opens the copies, makes the networks and starts all containers at once.
@@ -84,7 +82,7 @@ def verdicts(
 ) -> list[Verdict]:
     """Return the verdict of each running stack, or of those in `only`, by name.
 
-    They hold after the commands of `question`, which also has the managers and the copies' lags.
+    They hold after the commands of `question`, which also has the managers.
     No further forecast begins once `is_late` returns True. `answers` are the managers' statuses.
     """
     nodes = view.servers()
@@ -99,7 +97,6 @@ def verdicts(
     stacks = _stacks(rest, only)
     if len(nodes) == 1:
         return [_of_one_server(rest, stack) for stack in stacks]
-    question = evolve(question, lags=_lags(view, rest, question.lags))
     margin = _Margin([node.id for node in needed_managers(rest, answers)], broken_links(answers))
     hosts = {stack: _hosts_of(rest, services) for stack, services in stacks.items()}
     cuts: dict[NodeId, _Cut] = {}
@@ -112,7 +109,7 @@ def verdicts(
             cuts[node_id] = _cut(narrowed(rest, hit), question, margin, node_id, now_ms)
         if all(node_id in cuts for node_id in hosts[stack]):
             own = [cuts[node_id] for node_id in hosts[stack]]
-            judged.append(_judge(view, rest, services, own, question.lags, margin))
+            judged.append(_judge(view, rest, services, own, margin))
         else:
             judged.append(Verdict(stack=stack, outcome=Survival.UNKNOWN))
     return judged
@@ -120,7 +117,7 @@ def verdicts(
 
 def _is_at_rest(view: View) -> bool:
     """Return whether all services work, and all copies that they ask for are in sync."""
-    rows = view.volume_sets.values()
+    rows = [row for row in view.volume_sets.values() if not row.is_unconverted or row.takeover]
     return (
         all(task.is_healthy for task in view.tasks.values() if task.is_live)
         and not any(
@@ -154,36 +151,6 @@ def _stacks(view: View, only: Collection[str] | None) -> dict[str, list[Service]
         if spec.stack and is_meant and (only is None or spec.stack in only):
             found.setdefault(spec.stack, []).append(service)
     return found
-
-
-def _lags(now: View, rest: View, measured: Lags) -> Lags:
-    """Return the lag of each copy at rest. Only a copy that is listed as behind can be too old."""
-    found: dict[tuple[str, NodeId], int | None] = {}
-    for row in (
-        group for group in rest.volume_sets.values() if group.copying is Copying.UNCONVERTED
-    ):
-        present = now.volume_sets.get(row.id)
-        for key in ((row.id, standby.node_id) for standby in row.standbys):
-            copy = present.standby(key[1]) if present and not present.takeover else None
-            lag_ms: int | None = USUAL_LAG_MS
-            if copy is not None and copy.state is not CopyState.COPYING:
-                lag_ms = measured.get(key, lag_ms if copy.state is CopyState.WHOLE else None)
-            if copy is not None and copy.state is CopyState.WHOLE:
-                limit_ms = row.policy.behind_ms
-                lag_ms = limit_ms if lag_ms is None else min(lag_ms, limit_ms)
-            found[key] = lag_ms
-    return found
-
-
-def _peak_loss_ms(row: VolumeGroup, lag_ms: int | None) -> int:
-    """Return the most writes that a copy lacks before its next snapshot is there, if it takes over.
-
-    A long lag may be the time that one snapshot takes, and then the next one takes as long.
-    """
-    if lag_ms is None:
-        return 0
-    peak_ms = INTERVAL_MS + (2 * lag_ms if lag_ms > 2 * INTERVAL_MS else max(lag_ms, USUAL_LAG_MS))
-    return min(peak_ms, round(1_000 * row.policy.max_loss_s))
 
 
 def _forecast_losses_ms(row: VolumeGroup, cuts: Sequence[_Cut]) -> Iterator[int]:
@@ -233,12 +200,7 @@ def _of_one_server(view: View, stack: str) -> Verdict:
 
 
 def _judge(
-    now: View,
-    rest: View,
-    services: Sequence[Service],
-    cuts: Sequence[_Cut],
-    lags: Lags,
-    margin: _Margin,
+    now: View, rest: View, services: Sequence[Service], cuts: Sequence[_Cut], margin: _Margin
 ) -> Verdict:
     """Return the verdict of one stack."""
     stack, rows = services[0].spec.stack or "", _groups(rest, services)
@@ -267,10 +229,8 @@ def _judge(
         if forecast.serving
     ]
     away_ms += (PAUSE_MS.get(row.copying, 0) for row in rows)
-    copies = ((row, copy.node_id) for row in rows for copy in row.standbys)
-    losses_ms = [_peak_loss_ms(row, lags.get((row.id, node_id))) for row, node_id in copies]
     mirrored = [row for row in rows if row.mirror]
-    losses_ms += (lost_ms for row in mirrored for lost_ms in _forecast_losses_ms(row, cuts))
+    losses_ms = (lost_ms for row in mirrored for lost_ms in _forecast_losses_ms(row, cuts))
     is_ready = all(_is_ready(now, row) for row in rows)
     outcome = Survival.IN_PART if verdict.is_partial else Survival.SURVIVES
     return evolve(
@@ -287,7 +247,7 @@ def _harms(cut: _Cut, services: Sequence[Service], no_majority: Caveat) -> Itera
         fate = cut.fates[spec.name]
         if fate.serving < fate.serving_before and (fate.is_short or not fate.serving):
             found = why_down(cut.end, spec, fate, cut.node_id)
-            is_own = cut.has_quorum or found.code in (Gap.NO_STANDBY, Gap.EXEMPT)
+            is_own = cut.has_quorum or found.code in (Gap.NO_STANDBY, Gap.EXEMPT, Gap.UNCONVERTED)
             yield found if is_own else no_majority
 
 
@@ -376,26 +336,24 @@ def _why_stuck(end: View, row: VolumeGroup, lost: NodeId) -> Caveat | None:
     if row.primary != lost:
         obstacle = why_cannot_start(end, row, row.primary)
         return Caveat(Gap.CANNOT_START, obstacle, HELP) if obstacle else None
+    if row.is_unconverted:
+        said = f"the data of {WHO} dates from release 0.6, and waits for its host"
+        return Caveat(Gap.UNCONVERTED, said, f"run `{CONVERT}`")
     if not (offers := [standby.offer for standby in row.standbys if standby.offer]):
         state = "is on a server that is down" if whole_copies(end, row) else "is missing"
         said = f"a complete copy of the data of {WHO} {state}"
         return Caveat(Gap.NO_COPY, said, "see `meshswarm volume ls`")
     if any(is_bearable(end, row, offer) for offer in offers):
         return None
-    if row.mirror is not None:
-        said = f"the copy of {WHO} is not in sync, so the takeover waits for you"
-        return Caveat(Gap.COPY_BEHIND, said, "see `meshswarm volume ls`")
-    said = f"the copy of {WHO} may lack too many writes, so the takeover waits for you"
-    return Caveat(Gap.COPY_BEHIND, said, "see `max_loss`, and `meshswarm volume ls`")
+    said = f"the copy of {WHO} is not in sync, so the takeover waits for you"
+    return Caveat(Gap.COPY_BEHIND, said, "see `meshswarm volume ls`")
 
 
 def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
     """Yield the ways in which these services come back with less data than their copies promise."""
-    groups: dict[str, tuple[str, ...]] = {}
     for service in (service for service in services if not service.spec.mode.is_global):
         spec, name = service.spec, (service.spec.name,)
         rows = volume_groups_of(view, spec.name)
-        groups |= {row.id: name for row in rows[:1] if row.id not in groups}
         tasks = (task for task in view.tasks_of(service.id) if task.is_live)
         is_bare = database_of(spec.task) and not spec.task.mounts  # a plan knows no image's volumes
         if not rows and writes_data(spec) and spec.on_lost_node is LostNode.EMPTY:
@@ -409,13 +367,6 @@ def of_data(view: View, services: Sequence[Service]) -> Iterator[Caveat]:
             yield Caveat(
                 Gap.IN_MEMORY, f"{_short(spec.name, spec.stack)} {rule.effect}", rule.help, name
             )
-    ways = {view.volume_sets[key].copying for key in groups}
-    if len(groups) > 1 and Copying.UNCONVERTED in ways:
-        said = f"the data of {WHO} comes back from different moments"
-        way = "`standby: auto` copies it together, if the services can share a node"
-        if Copying.STREAM in ways:
-            way = "give PostgreSQL `standby: true`, so that `standby: auto` copies it together"
-        yield from (Caveat(Gap.DIFFERENT_MOMENTS, said, way, name) for name in groups.values())
 
 
 def _configs(view: View, spec: ServiceSpec) -> Iterator[str]:

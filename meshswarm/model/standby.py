@@ -66,11 +66,11 @@ class StandbyPolicy:
     max_loss_s: float = field(default=60.0, validator=gt(0))
     """A copy that lacks more seconds of writes takes over only after a user has accepted that."""
     streams: bool = False
-    """Whether PostgreSQL streams its WAL to the copy, in place of snapshots of btrfs."""
+    """Whether PostgreSQL streams its WAL to the copy, in place of the mirror."""
     is_joint: bool = False
     """Whether the volumes form one volume group with those of the stack's other such services."""
     allows_loss: bool = False
-    """Whether the user has written `max_loss`. Otherwise it does not apply to a mirrored group."""
+    """Whether the user has written `max_loss`. Otherwise it does not apply."""
 
     @property
     def behind_ms(self) -> int:
@@ -92,7 +92,7 @@ class PoolFacts:
     """A node's description of the storage for its volume groups."""
 
     obstacle: str = ""
-    """Why the node cannot keep groups that are copied by snapshots; empty if it can."""
+    """Why the node cannot keep a pool of release 0.6; empty if it can."""
     low_space: str = ""
     """How full the pool is, as a sentence; empty while it has enough free space."""
     stream_obstacle: str = ""
@@ -102,10 +102,10 @@ class PoolFacts:
 
     @property
     def lack(self) -> str:
-        """Return why the node can keep no group of `standby: true`; empty if it can."""
-        if self.obstacle and self.mirror_obstacle is not None:
-            return self.mirror_obstacle
-        return self.obstacle
+        """Return why the node can keep no mirrored group; empty if it can."""
+        if self.mirror_obstacle is None:
+            return self.obstacle or "it or a manager still runs release 0.6"
+        return self.mirror_obstacle
 
 
 class Change(Enum):
@@ -378,7 +378,7 @@ class VolumeGroup:
     @property
     def max_loss_s(self) -> float:
         """Return how many seconds of writes a takeover may lose without a user's word."""
-        is_allowed = self.policy.allows_loss or self.copying is Copying.UNCONVERTED
+        is_allowed = self.policy.allows_loss and not self.is_unconverted
         return self.policy.max_loss_s if is_allowed else 0
 
     def bears(self, lacks_ms: int | None) -> bool:
@@ -444,6 +444,8 @@ class VolumeGroup:
 
     def state_in_words(self, standby: Standby) -> str:
         """Return the state of a copy as people read it."""
+        if self.is_unconverted:
+            return "outdated"
         lacks_space = self.mirror and standby.obstacle and standby.node_id in self.synchronous
         if standby.state is CopyState.WHOLE or lacks_space:
             return "synchronous" if self.policy.streams else "in sync"

@@ -123,7 +123,7 @@ _NOUNS = {
     TakeoverKind.LOST: ("takeover", "taken over"),
     TakeoverKind.PLANNED: ("move", "moved"),
     TakeoverKind.RESTORE: ("restore", "restored"),
-    TakeoverKind.CONVERSION: ("conversion", "converted"),
+    TakeoverKind.CONVERSION: ("restart", "converted"),
 }
 
 
@@ -133,7 +133,9 @@ def group_changes(before: View, view: View, row: VolumeGroup) -> Iterator[tuple[
     if known is row or row.is_ended:
         return
     yield from _switch_changes(view, known, row)
-    if row.failure and row.failed_ms != known.failed_ms:
+    if known.conversion or row.conversion:
+        yield from _conversion_changes(view, known, row)
+    elif row.failure and row.failed_ms != known.failed_ms:
         stays = f"{row.title} stays on {name_of(view, row.primary)}"
         why = in_words(row.failure)
         yield row.failed_ms, "move failed", f"{stays}, since its move failed: {why}"
@@ -148,7 +150,22 @@ def group_changes(before: View, view: View, row: VolumeGroup) -> Iterator[tuple[
             yield view.clock_ms, "takeover waits", str(now)
     if row.obstacle and row.obstacle != known.obstacle:
         yield view.clock_ms, "blocked", row.obstacle
-    yield from _copy_changes(view, known, row)
+    if not row.is_unconverted:
+        yield from _copy_changes(view, known, row)
+
+
+def _conversion_changes(
+    view: View, known: VolumeGroup, row: VolumeGroup
+) -> Iterator[tuple[int, str, str]]:
+    if row.conversion is not None:
+        if known.conversion is None or known.conversion.began_ms != row.conversion.began_ms:
+            said = f"{row.title} is being converted to a mirror"
+            yield row.conversion.began_ms, "conversion begun", said
+    elif row.mirror is not None:
+        yield row.mirror.alone_ms, "converted", f"{row.title} is mirrored from now on"
+    else:
+        why = in_words(row.failure) or "its standby has taken over"
+        yield view.clock_ms, "conversion failed", f"{row.title} was not converted: {why}"
 
 
 def _copy_changes(

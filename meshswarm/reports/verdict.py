@@ -6,7 +6,6 @@ from enum import Enum
 from attrs import frozen
 
 from meshswarm.formats.wording import listed, plain_line, seconds
-from meshswarm.model.standby import LEASE_S
 
 MOST_NAMED, MOST_STACKS = 3, 10
 
@@ -32,20 +31,20 @@ class Gap(Enum):
     NO_STANDBY = "no_standby"
     NO_COPY = "no_copy"
     COPY_BEHIND = "copy_behind"
+    UNCONVERTED = "unconverted"
     CANNOT_START = "cannot_start"
     STAYS_DOWN = "stays_down"
     NOT_RUNNING = "not_running"
     FEWER_REPLICAS = "fewer_replicas"
     EXEMPT = "exempt"
     STARTS_EMPTY = "starts_empty"
-    DIFFERENT_MOMENTS = "different_moments"
     IN_MEMORY = "in_memory"
     FIXED_ADDRESS = "fixed_address"
     CACHED_ADDRESS = "cached_address"
 
 
 _PARTIAL = (Gap.EXEMPT, Gap.STARTS_EMPTY)
-COSTS_DATA = (Gap.IN_MEMORY, Gap.DIFFERENT_MOMENTS, Gap.STARTS_EMPTY)
+COSTS_DATA = (Gap.IN_MEMORY, Gap.STARTS_EMPTY)
 
 
 @frozen
@@ -84,11 +83,6 @@ class Verdict:
         return self.outcome is Survival.SURVIVES
 
     @property
-    def cut_loss_s(self) -> int | None:
-        """Return the loss if the primary is only cut off: it confirms writes for one more lease."""
-        return self.loss_s and self.loss_s + round(LEASE_S)
-
-    @property
     def is_partial(self) -> bool:
         """Return whether a service would stay down, or would start without its data."""
         return any(caveat.code in _PARTIAL for caveat in self.exceptions)
@@ -120,9 +114,8 @@ class Verdict:
         back = "it keeps running"
         if self.back_s:
             back = f"back in about {seconds(self.back_s)} plus startup time"
-        if self.loss_s and self.cut_loss_s:
-            lost = f"up to {seconds(self.loss_s)} of writes are lost"
-            return f"{back}, and {lost} ({seconds(self.cut_loss_s)} in a network cut)"
+        if self.loss_s:
+            return f"{back}, and up to {seconds(self.loss_s)} of writes are lost"
         if self.is_mirrored:
             return f"{back}, and no synced write is lost"
         may_lose = any(caveat.code in COSTS_DATA for caveat in self.exceptions)
@@ -163,7 +156,6 @@ def verdict_row(verdict: Verdict) -> dict[str, object]:
         "outcome": verdict.outcome.value,
         "back_s": verdict.back_s,
         "loss_s": verdict.loss_s,
-        "cut_loss_s": verdict.cut_loss_s,
         "fatal_nodes": list(verdict.fatal_nodes),
         "sentence": verdict.sentence,
         "exceptions": [caveat_row(caveat) for caveat in verdict.exceptions],

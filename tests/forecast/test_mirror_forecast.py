@@ -11,7 +11,6 @@ from tests.actions.standby.test_protection import CACHE, DB, WEB, Shop, keyed
 from tests.forecast.test_standby_forecast import foreseen
 from tests.forecast.test_verdicts import brief, judged
 from tests.support.standby_world import (
-    MIRRORING,
     ONE_COPY,
     TWO_COPIES,
     A,
@@ -24,7 +23,7 @@ from tests.support.standby_world import (
 
 
 def mirrored(policy=ONE_COPY):
-    world = StandbyWorld(*MIRRORING)
+    world = StandbyWorld()
     world.deploy(evolve(stateful("db", "data", standby=policy), stack="shop"))
     assert (A.id, B.id, True) == (
         world.row.primary,
@@ -73,24 +72,22 @@ def test_a_drain_moves_a_mirrored_group():
 
 
 def test_the_verdict_promises_the_synced_writes_and_names_redis():
-    (verdict,) = judged(
-        Shop(nodes=MIRRORING).up(db=DB, web=WEB, redis=f"{CACHE}, command: --appendonly yes")
-    )
+    (verdict,) = judged(Shop().up(db=DB, web=WEB, redis=f"{CACHE}, command: --appendonly yes"))
     sentence, exception = verdict.lines()
     assert sentence.startswith("shop survives the loss of any one server: back in about")
     assert sentence.endswith("plus startup time, and no synced write is lost")
     assert exception.startswith("  except: redis confirms writes before it syncs them; add")
     row = verdict_row(verdict)
-    assert [True, 0, 0] == [row[key] for key in ("survives", "loss_s", "cut_loss_s")]
+    assert [True, 0] == [row[key] for key in ("survives", "loss_s")]
 
 
 def test_a_mirror_and_a_stream_come_back_from_one_moment():
-    assert ("survives",) == brief(Shop(nodes=MIRRORING).up(db=keyed(DB, "postgres"), web=WEB))
+    assert ("survives",) == brief(Shop().up(db=keyed(DB, "postgres"), web=WEB))
 
 
 def test_the_promise_waits_for_a_synchronous_standby():
     put = PutService(spec=evolve(stateful("db", "data"), stack="shop"))
-    assert ("once_in_sync",) == brief(StandbyWorld(*MIRRORING), commands=(put,))
+    assert ("once_in_sync",) == brief(StandbyWorld(), commands=(put,))
     assert ("once_in_sync",) == brief(out_of_sync(mirrored()))
 
 

@@ -15,34 +15,6 @@ def foreseen(world, **asked):
     return db, found, end
 
 
-def test_a_standby_takes_over_with_its_present_lag():
-    world = StandbyWorld.with_db()
-    db, found, end = foreseen(world, killed=(A.id,), lags={(world.row.id, B.id): 7_000})
-    assert db.standby[0].startswith("b has taken data over from a, with a loss of at most 20 s")
-    assert "the service is back after about 1" in db.standby[0]
-    assert (1, "b") == (db.serving, db.moved[0].to_node)
-    assert 12_500 < db.longest_outage_ms < 17_000
-    assert "the copy of data on c is in sync" in [event.message for event in found.timeline]
-    assert B.id == end.volume_sets[world.row.id].primary
-
-
-@pytest.mark.parametrize("lag_ms", [90_000, None])
-def test_an_old_copy_would_wait_for_a_person(lag_ms):
-    world = StandbyWorld.with_db()
-    db, _, _ = foreseen(world, killed=(A.id,), lags={(world.row.id, B.id): lag_ms})
-    assert db.is_out
-    assert db.standby[0].endswith("`meshswarm volume takeover data`")
-
-
-def test_a_takeover_under_way_does_not_count_the_silence_as_a_loss():
-    world = StandbyWorld.with_db()
-    world.kill(A)
-    world.wait(8_000)
-    db, _, _ = foreseen(world, lags={(world.row.id, B.id): 10_000})
-    assert 1 == db.serving
-    assert "a loss of at most 15 s" in db.standby[0]
-
-
 def test_a_first_copy_saves_nothing():
     world = StandbyWorld()
     world.slow.add(B.id)
@@ -52,12 +24,7 @@ def test_a_first_copy_saves_nothing():
     assert "no standby has a complete copy" in db.standby[0]
 
 
-def test_a_lost_standby_harms_nothing_while_a_manager_leads():
-    db, _, _ = foreseen(StandbyWorld.with_db(), killed=(B.id,))
-    assert (0, ()) == (db.longest_outage_ms, db.standby)
-
-
-@pytest.mark.parametrize(("dead", "words"), [(A, "no standby takes"), (B, "stop after 10 s")])
+@pytest.mark.parametrize(("dead", "words"), [(A, "no standby takes"), (B, "stop after 6 s")])
 def test_the_loss_of_the_majority_is_told(dead, words):
     managers = Managers(voters=frozenset((A.id, B.id, C.id)), leader=A.id)
     db, _, _ = foreseen(StandbyWorld.with_db(), killed=(dead.id, C.id), managers=managers)
@@ -67,8 +34,8 @@ def test_the_loss_of_the_majority_is_told(dead, words):
 def test_a_primary_that_also_leads_is_replaced_after_the_election():
     managers = Managers(voters=frozenset((A.id, B.id, C.id)), leader=A.id)
     db, _, _ = foreseen(StandbyWorld.with_db(), killed=(A.id,), managers=managers)
-    assert "a loss of at most 15 s" in db.standby[0]
-    assert 14_500 < db.longest_outage_ms < 20_000
+    assert "without loss" in db.standby[0]
+    assert 10_500 < db.longest_outage_ms < 16_000
 
 
 def test_a_drain_moves_the_volume_group_without_loss():

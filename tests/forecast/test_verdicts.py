@@ -12,7 +12,6 @@ from meshswarm.forecast.narrowing import narrowed
 from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.model.node import NodeRole
 from meshswarm.model.resources import Resources
-from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import Measures
@@ -20,11 +19,11 @@ from meshswarm.reports.verdict import Survival, Verdict, verdict_lines, verdict_
 from meshswarm.store.commands import PutConfig, PutService, PutStack
 from meshswarm.store.topics.entry import ConfigureEntry
 from tests.actions.standby.test_protection import AUTO, CACHE, DB, WEB, Shop, keyed, project
-from tests.support.standby_world import A, B, C, StandbyWorld, pooled, standby_report, stateful
+from tests.support.standby_world import A, B, C, StandbyWorld, pooled, stateful
 
 
-def judged(world, lags=None, commands=(), **more):
-    question = evolve(question_of(world.view, []), lags=lags or {}, commands=commands)
+def judged(world, commands=(), **more):
+    question = evolve(question_of(world.view, []), commands=commands)
     return judging.verdicts(world.view, question, world.now_ms, **more)
 
 
@@ -43,13 +42,13 @@ def with_db(*nodes, slow=()):
 def test_a_protected_stack_survives_except_for_the_memory_of_redis():
     (verdict,) = judged(Shop().up(db=DB, web=WEB, redis=CACHE))
     assert [
-        "shop survives the loss of any one server: back in about 21 s plus startup time, and up to "
-        "4 s of writes are lost (14 s in a network cut)",
-        "  except: redis saves only every few minutes; add `--appendonly yes` to its command "
-        "(to keep its data, first run `config set appendonly yes` in it)",
+        "shop survives the loss of any one server: back in about 17 s plus startup time, and no "
+        "synced write is lost",
+        f"  except: {verdict.exceptions[0]}",
     ] == [*verdict.lines()]
+    assert verdict.exceptions[0].sentence.startswith("redis saves only every few minutes")
     row = verdict_row(verdict)
-    assert [True, 21, 4, 14] == [row[key] for key in ("survives", "back_s", "loss_s", "cut_loss_s")]
+    assert [True, 17, 0] == [row[key] for key in ("survives", "back_s", "loss_s")]
     assert ["shop_redis"] == row["exceptions"][0]["services"]
 
 
@@ -65,6 +64,7 @@ def test_replicas_on_several_servers_keep_running():
 
 PINNED = "image: x, deploy: {placement: {constraints: [node.hostname == %s]}}"
 SPREAD = "image: x, deploy: {replicas: 3, placement: {max_replicas_per_node: 1}}"
+SYNCED = "--appendonly yes --appendfsync always"
 EMPTY = f"{WEB}, x-meshswarm: {{volumes: {{on_lost_node: empty}}}}"
 
 
@@ -74,11 +74,11 @@ EMPTY = f"{WEB}, x-meshswarm: {{volumes: {{on_lost_node: empty}}}}"
         ("", {"web": WEB}, ("fails", "no_standby")),
         ("", {"web": EMPTY}, ("in_part", "starts_empty")),
         (AUTO, {"web": WEB, "cache": keyed(CACHE, "false")}, ("in_part", "exempt")),
-        (AUTO, {"web": WEB, "db": keyed(DB, "postgres")}, ("survives", "different_moments")),
+        (AUTO, {"web": WEB, "db": keyed(DB, "postgres")}, ("survives",)),
         (AUTO, {"web": WEB, "x": PINNED % "c"}, ("fails", "stays_down")),
         (AUTO, {"x": PINNED % "nowhere"}, ("fails", "not_running")),
         (AUTO, {"x": SPREAD}, ("survives", "fewer_replicas")),
-        (AUTO, {"cache": f"{CACHE}, command: redis-server --appendonly yes"}, ("survives",)),
+        (AUTO, {"cache": f"{CACHE}, command: redis-server {SYNCED}"}, ("survives",)),
     ],
 )
 def test_exceptions(top, services, expected):
@@ -90,7 +90,7 @@ def test_a_plan_and_a_first_copy_say_what_will_hold():
     put = PutStack(spec=checked_stack(shop.view, project(AUTO, web=WEB), USUAL, print))
     assert ("once_in_sync",) == brief(shop, commands=(put,), only=["shop"])
     (verdict,) = judged(with_db(slow=(B, C)))
-    assert (False, 4) == (verdict.survives, verdict.loss_s)
+    assert (False, 0) == (verdict.survives, verdict.loss_s)
     assert verdict.sentence.startswith("once its standby copy is in sync, shop will survive")
 
 
@@ -128,33 +128,6 @@ def test_a_standby_that_cannot_start_the_service_is_no_protection():
     world.check(B)
     world.check(C)
     assert ("fails", "cannot_start") == brief(world)
-
-
-@pytest.mark.parametrize(("lag_ms", "loss_s"), [(300, 4), (2_400, 5), (10_000, 22)])
-def test_the_loss_follows_the_present_lag(lag_ms, loss_s):
-    world = with_db()
-    assert loss_s == judged(world, {(world.row.id, B.id): lag_ms})[0].loss_s
-
-
-@pytest.mark.parametrize("state", [CopyState.WHOLE, CopyState.BEHIND])
-@pytest.mark.parametrize("lag_ms", [29_000, 42_000, 50_000, None])
-def test_a_copy_fails_the_verdict_only_if_it_is_a_problem_and_would_wait(lag_ms, state):
-    world = with_db()
-    world.do(standby_report(world.row, B.id, state))
-    codes = {problem.code for problem in problems_in(world.view, world.now_ms)}
-    fails = Code.STANDBY_BEHIND in codes and lag_ms in (50_000, None)
-    assert (state is CopyState.BEHIND) == (Code.STANDBY_BEHIND in codes)
-    expected = ("fails", "copy_behind") if fails else ("survives",)
-    assert expected == brief(world, lags={(world.row.id, B.id): lag_ms})
-
-
-@pytest.mark.parametrize("max_loss_s", [20, 30, 60])
-def test_a_copy_that_is_in_sync_takes_over_without_consent(max_loss_s):
-    world = StandbyWorld.with_db(StandbyPolicy(max_loss_s=max_loss_s))
-    world.kill(A)
-    world.wait(15_000)
-    world.offer(B, age_ms=world.row.policy.behind_ms)
-    assert B.id == world.row.primary
 
 
 def answers_with(leader, cut=(), recovering=None):

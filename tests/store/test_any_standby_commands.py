@@ -13,9 +13,10 @@ from meshswarm.store.topics import standby as standby_commands
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.builders import commit
-from tests.support.standby_world import MIRRORING, TWO_COPIES, A, B, C, StandbyWorld
+from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld, unconverted
 
-AT_REST = [StandbyWorld.with_db(TWO_COPIES, nodes).view for nodes in ((), MIRRORING)]
+MIRRORED = StandbyWorld.with_db(TWO_COPIES).view
+AT_REST = [unconverted(MIRRORED), MIRRORED]
 
 
 def _commands(row: VolumeGroup) -> tuple[st.SearchStrategy[Command], ...]:

@@ -26,17 +26,25 @@ from meshswarm.store.topics.standby import (
     ReportStandby,
     ReportStartCheck,
 )
+from meshswarm.store.view import View
 from tests.support.builders import node, service_spec
 from tests.support.model_world import ModelWorld
 
 ONE_COPY, TWO_COPIES = StandbyPolicy(), StandbyPolicy(copies=2)
+WITH_LOSS = StandbyPolicy(allows_loss=True)
+
+
+def mirroring(node: Node, number: int, obstacle: str = "") -> Node:
+    """Return the node in the overlay, with a release that has the mirror."""
+    wire = Wire(address=f"10.0.0.{number}", pool=DEFAULT_POOL, mtu=1390)
+    pool = PoolFacts(obstacle=obstacle, mirror_obstacle=obstacle)
+    facts = evolve(node.description, wire=wire, volume_pool=pool)
+    return evolve(node, number=number, description=facts)
 
 
 def pooled(name: str, obstacle: str = "", **fields: Any) -> Node:
-    """Return a node with a volume pool; `fields` are those of `builders.node`."""
-    plain = node(name, **fields)
-    facts = PoolFacts(obstacle=obstacle)
-    return evolve(plain, description=evolve(plain.description, volume_pool=facts))
+    """Return a node that can mirror; `fields` are those of `builders.node`."""
+    return mirroring(node(name, **fields), 1 + (ord(name[-1]) - ord("a")) % 128, obstacle)
 
 
 def stateful(
@@ -54,14 +62,13 @@ def stateful(
 A, B, C = (pooled(name) for name in "abc")
 
 
-def mirroring(node: Node, number: int, obstacle: str = "") -> Node:
-    """Return the node in the overlay, with a release that has the mirror."""
-    wire = Wire(address=f"10.0.0.{number}", pool=DEFAULT_POOL, mtu=1390)
-    facts = evolve(node.description, wire=wire, volume_pool=PoolFacts(mirror_obstacle=obstacle))
-    return evolve(node, number=number, description=facts)
-
-
-MIRRORING = mirroring(A, 1), mirroring(B, 2), mirroring(C, 3)
+def unconverted(view: View) -> View:
+    """Return the view with its mirrored groups as release 0.6 has left them after an upgrade."""
+    groups = view.volume_sets
+    for row in (group for group in groups.values() if group.mirror is not None):
+        standbys = tuple(evolve(standby, state=CopyState.BEHIND) for standby in row.standbys)
+        groups = groups.set(row.id, evolve(row, mirror=None, standbys=standbys))
+    return evolve(view, volume_sets=groups)
 
 
 class StandbyWorld(ModelWorld):
@@ -80,6 +87,18 @@ class StandbyWorld(ModelWorld):
         world = cls(*nodes)
         world.deploy(stateful("db", "data", standby=policy))
         assert (A.id, B.id) == (world.row.primary, world.row.standbys[0].node_id)
+        return world
+
+    @classmethod
+    def losing_writes(cls, alone_ms: int = 6_000) -> StandbyWorld:
+        """Return a world whose primary dies `alone_ms` after the withdrawal of its standby.
+
+        The standby may lack 8.56 s more than that, and takes over if that is within a minute.
+        """
+        world = cls.with_db(WITH_LOSS)
+        world.withdraw(B, alone_ms)
+        world.kill(A)
+        world.lagging.clear()
         return world
 
     @property
@@ -102,6 +121,12 @@ class StandbyWorld(ModelWorld):
     def make_unhealthy(self, one: Node, *kinds: ConditionKind) -> None:
         """Let the node report these conditions, and no others."""
         self.do(symptoms_report(one, *kinds))
+
+    def withdraw(self, node: Node, duration_ms: int = 0) -> None:
+        """Let the node's mirrored copy fall out of sync, and let `duration_ms` pass."""
+        self.lagging.add(node.id)
+        self.wait(duration_ms)
+        assert node.id not in self.row.synchronous
 
     def check(self, node: Node, obstacle: str = "db: there is no /etc/site.conf") -> None:
         """Let the node report the result of its check whether it could start the only group."""
@@ -156,8 +181,8 @@ class StandbyWorld(ModelWorld):
             found += mirror_reports(row, {*self.lagging, *self.dead_since})
         return [report for report in found if report.node_id not in {*self.slow, *self.dead_since}]
 
-    def offer(self, by: Node, number: int = 7, age_ms: int | None = 0) -> None:
-        """Offer a snapshot that had all writes `age_ms` before the primary fell silent."""
+    def offer(self, by: Node, number: int = 7) -> None:
+        """Offer the node's copy in the present takeover."""
         row = self.row
         assert row.takeover is not None
         silent_ms = self.now_ms - self.dead_since.get(row.primary, self.now_ms)
@@ -166,7 +191,6 @@ class StandbyWorld(ModelWorld):
             by.id,
             takeover=row.takeover.number,
             snapshot=f"{row.revision}-{number}-0",
-            age_ms=None if age_ms is None else silent_ms + age_ms,
             silent_ms=silent_ms,
         )
         self.do(report)

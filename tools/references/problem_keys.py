@@ -36,7 +36,6 @@ SECTIONS = (
             "outcome": ", ".join(f"`{outcome.value}`" for outcome in Survival),
             "back_s": "The longest outage in seconds; `null` unless the stack comes back",
             "loss_s": "The most seconds of writes that are lost; `null` likewise",
-            "cut_loss_s": "The same if the server is cut off from the others, but runs on",
             "fatal_nodes": "Names of the nodes whose loss the stack would not survive",
             "sentence": "The verdict in words, without its exceptions",
             "exceptions": "Its [exceptions](#exceptions-of-a-verdict), the fatal ones first",

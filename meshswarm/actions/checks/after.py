@@ -120,7 +120,8 @@ def warn_of_full_standbys(before: View, foreseen: View, *, tell: Tell) -> None:
         f"no standby could take over {row.title} after this deploy, since {lack}; "
         "see `meshswarm help standby`"
         for row in sorted_groups(foreseen)
-        if (lack := _lack_on_standbys(foreseen, row))
+        if not row.is_unconverted
+        and (lack := _lack_on_standbys(foreseen, row))
         and not ((old := before.volume_sets.get(row.id)) and _lack_on_standbys(before, old))
     ]
     _warn_of_first(found, "volume groups would fit on no standby", tell)

@@ -13,7 +13,8 @@ from meshswarm.control.colocation.finding import (
 from meshswarm.control.colocation.groups import specs_in
 from meshswarm.control.scheduling.filters import BY_NODE, first_refusal, offers_runtime
 from meshswarm.control.scheduling.loads import Load
-from meshswarm.control.standby.candidates import can_run, is_mirrored
+from meshswarm.control.standby.candidates import can_run
+from meshswarm.control.standby.prospects import CONVERT
 from meshswarm.control.standby.wanted import (
     Wanted,
     has_own_snapshots,
@@ -28,7 +29,6 @@ from meshswarm.features.standby.launch import faults_of
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model import postgres
-from meshswarm.model.databases import POSTGRES, database_of
 from meshswarm.model.host_data import data_paths, fenced, is_sandboxed, is_shared_data
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.node import Node
@@ -50,6 +50,10 @@ from meshswarm.store.view import View
 HELP = "meshswarm help standby"
 
 _ENDING = "`standby: false` allows this, but deletes the copies and snapshots"
+
+
+class _NoHost(Conflict):
+    """No host can keep a new volume group, so its volumes would stay plain."""
 
 
 class _Layout:
@@ -84,6 +88,10 @@ class _Layout:
         """Return the present groups that have some of these volumes."""
         return [row for row in sorted_groups(self.view) if not wanted.names.isdisjoint(row.names)]
 
+    def is_unconverted(self, wanted: Wanted) -> bool:
+        """Return whether some of these volumes lie in a pool of release 0.6."""
+        return any(row.is_unconverted for row in self.rows_of(wanted))
+
     def faults(self) -> Iterator[tuple[Collection[str], Conflict]]:
         """Yield each reason why a standby cannot work, after the services that it concerns."""
         for spec in self.specs:
@@ -104,7 +112,10 @@ class _Layout:
 
     def _faults_of_joins(self) -> Iterator[tuple[Collection[str], Conflict]]:
         for row, first in self.joins():
-            if has_own_snapshots(row):
+            if old := next((group for group in (first, row) if group.is_unconverted), None):
+                text = f"{row.title} cannot join {first.title} before {old.title} is converted"
+                yield row.services, Conflict(text, hint=CONVERT)
+            elif has_own_snapshots(row):
                 text = f"{row.title} would join {first.title}, which deletes its snapshots"
                 hint = f"save or remove them first: meshswarm volume snapshot ls {row.main_volume}"
                 yield row.services, Conflict(text, hint=hint)
@@ -148,8 +159,10 @@ class _Layout:
                 f"with {asker}, more than {MAX_VOLUME_GROUPS} volume groups have a standby"
             )
         members = list(wanted.members)
-        if not any(map(can_run(members), view.nodes.values())):
-            yield Conflict(
+        suits_one = not all(_why_unsuited(node, members) for node in view.servers())
+        is_kept = suits_one and self.is_unconverted(wanted)
+        if not is_kept and not any(map(can_run(members), view.nodes.values())):
+            yield (_NoHost if suits_one else Conflict)(
                 f"no node can run {asker} with a standby",
                 details=[why_unfit(node, members) for node in view.servers()[:MOST_NAMED]],
                 hint=f"correct that, add a node, or remove its `standby`: {HELP}",
@@ -172,7 +185,7 @@ class _Layout:
         elif places and not has_group:
             node = self.view.nodes.get(places[0][1])
             if node is None or not can_keep(node, wanted.members):
-                yield Conflict(
+                yield _NoHost(
                     f"{said[0]} cannot get a standby there",
                     details=[
                         why_unfit(node, wanted.members)
@@ -191,6 +204,8 @@ class _Layout:
         slots = (held for name, on in places for held in bound_by(view, on, {name}))
         if any(unnamed_home(view, held) and held.key not in carried for held in slots):
             return False
+        if self.is_unconverted(wanted):
+            return False
         nodes = [view.nodes.get(on) for _, on in places]
         is_unique = len({name for name, _ in places}) == len(places)
         return is_unique and all(node and can_keep(node, wanted.members) for node in nodes)
@@ -198,20 +213,15 @@ class _Layout:
 
 def why_unfit(node: Node, members: Sequence[ServiceSpec]) -> str:
     """Return why the node cannot own a volume group of these services; "" if it can."""
-    if lack := why_no_groups(node, streams=bool(streamed(members))):
-        return lack
+    return why_no_groups(node, streams=bool(streamed(members))) or _why_unsuited(node, members)
+
+
+def _why_unsuited(node: Node, members: Sequence[ServiceSpec]) -> str:
     for spec in members:
         checks = (offers_runtime, *(check for check, matters in BY_NODE if matters(spec.task)))
         if against := first_refusal(checks, node, spec.task, Load(), spec.name):
             return f"{node.name} {against}, so it cannot run {spec.name}"
     return ""
-
-
-def would_mirror(view: View, members: list[ServiceSpec]) -> bool:
-    """Return whether a new group of these services is mirrored, on whichever node it begins."""
-    nodes = [*filter(can_run(members), view.servers())]
-    has_enough = len(nodes) > 1 or len(nodes) == len(view.servers()) == 1
-    return has_enough and all(is_mirrored(view, node, members) for node in nodes)
 
 
 def _fault_of_asker(spec: ServiceSpec) -> tuple[str, str] | None:
@@ -307,15 +317,13 @@ def check_standby(
     """Check these specs, which replace the services in `gone`, and report on volume groups.
 
     :raises Conflict: if they bring a new fault. A present one only gives a warning, so that a
-        running service can still be changed when a node has lost its pool.
+        running service can still be changed when a node has lost its pool. So does the lack of a
+        host that can mirror, if these services ask for a standby already.
     """
     names, after = {spec.name for spec in specs}, _after(view, specs, gone)
     if not view.volume_sets and not any(spec.standby for spec in after):
         return
-    for who, fault in new_faults(view, specs, gone):
-        if any(volume_groups_of(view, name) for name in who):
-            fault = Conflict(fault.message, details=[*fault.details, _ENDING], hint=fault.hint)
-        raise fault
+    _refuse_new_faults(view, specs, gone)
     old, new = _Layout(view, specs_in(view)), _Layout(view, after)
     faults = new.faults()
     own = (
@@ -328,7 +336,8 @@ def check_standby(
     _tell_of_joining(old, new, tell)
     _tell_of_units(new, names, tell)
     for wanted in (group for group in new.wishes.groups if group not in old.wishes.groups):
-        _warn_of_few_nodes(view, wanted, tell)
+        if not new.is_unconverted(wanted):
+            _warn_of_few_nodes(view, wanted, tell)
         for row in (group for group in new.rows_of(wanted) if not _is_alike(group, wanted)):
             lost = released_copies_in_words(view, row)
             said = f"{row.title} gets another kind of standby: its tasks will be restarted once"
@@ -339,6 +348,18 @@ def check_standby(
             users = listed(row.services) or "its service"
             said = f"the standby of {listed(leaving)} ends: {users} will be restarted once"
             tell(warning(f"{said}, and keep the data{lost and f'; this deletes {lost}'}"))
+
+
+def _refuse_new_faults(view: View, specs: Sequence[ServiceSpec], gone: Collection[str]) -> None:
+    names = {*gone, *(spec.name for spec in specs)}
+    has_asked = any(spec.standby for spec in specs_in(view) if spec.name in names)
+    for who, fault in new_faults(view, specs, gone):
+        is_streamed = any(spec.name in who for spec in streamed(specs))
+        if has_asked and isinstance(fault, _NoHost) and not is_streamed:
+            continue
+        if any(volume_groups_of(view, name) for name in who):
+            fault = Conflict(fault.message, details=[*fault.details, _ENDING], hint=fault.hint)
+        raise fault
 
 
 def volumes_changing(view: View, specs: Sequence[ServiceSpec], gone: Collection[str]) -> list[str]:
@@ -352,7 +373,11 @@ def volumes_changing(view: View, specs: Sequence[ServiceSpec], gone: Collection[
     rows = (
         (wanted, name, groups_by_volume(view).get(name)) for wanted in own for name in wanted.names
     )
-    joining = {name for wanted, name, row in rows if row is None or not _is_alike(row, wanted)}
+    joining = {
+        name
+        for wanted, name, row in rows
+        if (not _is_alike(row, wanted) if row else not layout.is_unconverted(wanted))
+    }
     joining |= {x for row, _ in layout.joins() if replaced & {*row.services} for x in row.names}
     leaving = wishes.plain & pooled
     if leaving:  # leave out the volumes that are leaving already, such as another stack's
@@ -401,7 +426,7 @@ def _warn_of_few_nodes(view: View, wanted: Wanted, tell: Tell) -> None:
 
 def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
     had = {name for group in old.wishes.groups for name in group.names}
-    joining = [group for group in new.wishes.groups if group.names - had]
+    joining = [x for x in new.wishes.groups if x.names - had and not new.is_unconverted(x)]
     names = (
         {name for wanted in joining for name in wanted.names}
         - had
@@ -423,10 +448,6 @@ def _tell_of_joining(old: _Layout, new: _Layout, tell: Tell) -> None:
         pause = "and stay stopped while the data is copied into the node's volume pool"
         tell(note(f"{listed(sorted(users))} will be restarted once, {pause}"))
     for spec in members.values():
-        is_apart = spec.standby and not (spec.standby.streams or spec.standby.is_joint)
-        if is_apart and database_of(spec.task) == POSTGRES and not would_mirror(new.view, [spec]):
-            better = "with `standby: postgres`, it loses no commit and writes faster"
-            tell(note(f"{spec.name} runs PostgreSQL: {better}; see `{postgres.HELP}`"))
         unnamed = (mount for mount in spec.task.mounts if mount.kind is MountKind.VOLUME)
         if paths := [mount.target for mount in unnamed if not mount.source]:
             said = f"{spec.name} has an unnamed volume at {listed(paths)}"

@@ -67,7 +67,7 @@ def _passes(facts: ClusterFacts, view: View) -> Iterator[Finding]:
 
 
 def check_copies(facts: ClusterFacts, problems: Sequence[Problem]) -> Iterator[Finding]:
-    """Name each copy with its lag."""
+    """Name each copy with its state."""
     view, troubled = facts.view, {x.subject for x in problems if x.is_trouble and not x.is_loss}
     for row in (row for row in sorted_groups(view) if row.names):
         copies = "; ".join(copies_in_lines(view, row, facts.copies))

@@ -102,7 +102,7 @@ def _outages(view: View, member: Member) -> Iterator[str]:
     live = (
         (task, volume_group_of(view, task)) for task in view.tasks_on(member.id) if task.is_live
     )
-    tasks = [task for task, row in live if row is None or not row.standbys]
+    tasks = [task for task, row in live if row is None or not row.standbys or row.is_unconverted]
     others = [
         x for x in view.servers() if x.id != member.id and x.availability is Availability.ACTIVE
     ]
@@ -126,6 +126,21 @@ def _due_copies(view: View, row: VolumeGroup) -> int:
     return max(possible_copies(view, row), min(row.policy.copies, len(row.standbys)))
 
 
+def _unrest_of(view: View, row: VolumeGroup) -> str:
+    """Return why the volume group needs all hosts now; "" if it does not."""
+    if row.is_unconverted:  # it never gets a copy in sync
+        is_busy = row.takeover or row.conversion
+        return f"{row.title} is being converted or taken over" if is_busy else ""
+    whole = sum(copy.state is CopyState.WHOLE and not copy.obstacle for copy in row.standbys)
+    if row.takeover or whole < _due_copies(view, row):
+        return f"{row.title} lacks a copy that is in sync"
+    if warnings := start_warnings(view, row):
+        return warnings[0]
+    if len(row.standbys) > row.policy.copies:  # no group moves to a drained node's copy
+        return f"a standby of {row.title} is being replaced"
+    return ""
+
+
 def unrest(health: ClusterHealth, before: View, rebooted: NodeId | None = None) -> Iterator[str]:
     """Yield why no host should go now. `rebooted` must have restarted since `before`."""
     view = health.view
@@ -136,16 +151,7 @@ def unrest(health: ClusterHealth, before: View, rebooted: NodeId | None = None) 
         trouble = health.trouble_of(member.id, before.nodes.get(member.id) if is_new else None)
         if trouble or (node and (node.why_unhealthy or node.is_shutting_down)):
             yield f"{member.name} does not work: {trouble or 'it is unhealthy, or shuts down'}"
-    for row in (group for group in sorted_groups(view) if group.names):
-        whole = sum(
-            standby.state is CopyState.WHOLE and not standby.obstacle for standby in row.standbys
-        )
-        if row.takeover or whole < _due_copies(view, row):
-            yield f"{row.title} lacks a copy that is in sync"
-        elif warnings := start_warnings(view, row):
-            yield warnings[0]
-        elif len(row.standbys) > row.policy.copies:  # no group moves to a drained node's copy
-            yield f"a standby of {row.title} is being replaced"
+    yield from filter(None, (_unrest_of(view, row) for row in sorted_groups(view) if row.names))
     if restores_under_way(view):
         yield "a restore or a drill is under way"
     for service in (service for service in view.sorted_services() if not service.spec.mode.is_job):

@@ -8,7 +8,6 @@ from contextlib import suppress
 
 from attrs import evolve
 
-from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.answers import Answer
 from meshswarm.client import Client
 from meshswarm.pacing.wall_clock import now_ms
@@ -21,7 +20,7 @@ lazy from meshswarm.forecast.verdicts import verdicts
 log = logging.getLogger("meshswarm.forecast")
 
 ANSWER_S = 1.0
-"""How long the verdict waits for the lags of copies, and for the managers' settings."""
+"""How long the verdict waits for the managers' settings."""
 
 BUDGET_S = 3.0
 """After this much processor time, no further forecast begins."""
@@ -46,10 +45,7 @@ async def verdicts_of(
         with suppress(TimeoutError):  # a manager is silent, so the default settings are assumed
             async with asyncio.timeout(ANSWER_S):
                 answers = await client.statuses()
-    lags = {
-        key: status.lag_ms for key, status in (await copy_statuses(client, view, ANSWER_S)).items()
-    }
-    question = evolve(question_of(view, answers), commands=commands, lags=lags)
+    question = evolve(question_of(view, answers), commands=commands)
 
     def judge() -> list[Verdict]:
         end_s = time.thread_time() + budget_s

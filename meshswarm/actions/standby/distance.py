@@ -6,7 +6,7 @@ from meshswarm.actions.events import Tell, note
 from meshswarm.actions.standby.takeovers import ask_nodes
 from meshswarm.client import Client
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import Copying, VolumeGroup
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.network.trial import ROUND_TRIPS
 from meshswarm.reports.explain.standby import short_title
 from meshswarm.store.lookups.standby import sorted_groups
@@ -42,4 +42,4 @@ async def tell_of_far_standbys(client: Client, view: View, stack: str, tell: Tel
 def _synchronous_groups(view: View, stack: str) -> Sequence[VolumeGroup]:
     names = {service.spec.name for service in view.services_of(stack)}
     own = (row for row in sorted_groups(view) if not names.isdisjoint(row.services))
-    return [row for row in own if row.standbys and row.copying is not Copying.UNCONVERTED]
+    return [row for row in own if row.standbys and not row.is_unconverted]

@@ -13,13 +13,12 @@ from attrs import evolve
 
 from meshswarm.actions.checks import before
 from meshswarm.actions.checks.colocation import MOST_NAMED, check_colocation, names_in
-from meshswarm.actions.checks.standby import HELP, faults_of_member, new_faults, would_mirror
+from meshswarm.actions.checks.standby import HELP, faults_of_member, new_faults
 from meshswarm.actions.events import Tell, ignore, note, warning
 from meshswarm.actions.registries.pins import pinned
 from meshswarm.actions.registries.resolving import resolve_digests
 from meshswarm.actions.stacks.changes import with_kept_replicas
 from meshswarm.actions.stacks.prefetch import declared_volumes
-from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_namespaces import with_services
 from meshswarm.compose.load import Loaded
@@ -33,13 +32,13 @@ from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.volumes.host_volumes import writes_data
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats.wording import listed
-from meshswarm.model.databases import POSTGRES, POSTGRES_HOME, database_of
+from meshswarm.model.databases import POSTGRES_HOME
 from meshswarm.model.given_names import Declared, given_name, unnamed, with_given_names
 from meshswarm.model.host_data import is_within
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import specs_of
-from meshswarm.model.standby import PROTECTION, Copying, Protection, StandbyPolicy
+from meshswarm.model.standby import PROTECTION, Protection, StandbyPolicy
 from meshswarm.model.volume import LostNode, MountKind
 from meshswarm.store.lookups.standby import (
     groups_by_volume,
@@ -104,22 +103,13 @@ async def with_declared(
 
 
 async def settled(client: Client, loaded: Loaded, tell: Tell) -> Loaded:
-    """Return `protected`, after a node has examined a database that is to get its first stream."""
+    """Return `protected` for the cluster's present state."""
     if loaded.is_settled:
         return loaded
-    view = await client.read(*before.TABLES)
-    keyed = {service.name for service in specs_of(loaded.spec) if service.standby}
-    for spec in protected(view, loaded, ignore).spec.services:
-        if spec.standby == STREAM and spec.name not in keyed and _recorded(view, spec) is None:
-            try:
-                await examine_databases(client, view, [spec])
-            except Conflict as error:
-                tell(note(f"{error.message}; so it gets `standby: true`"))
-                return protected(view, loaded, tell, may_stream=False)
-    return protected(view, loaded, tell)
+    return protected(await client.read(*before.TABLES), loaded, tell)
 
 
-def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True) -> Loaded:
+def protected(view: View, loaded: Loaded, tell: Tell) -> Loaded:
     """Return the project with a standby for all data that can have one. Pure."""
     if loaded.is_settled:
         return loaded
@@ -139,11 +129,10 @@ def protected(view: View, loaded: Loaded, tell: Tell, *, may_stream: bool = True
     written = {spec.name: spec for spec in specs_of(with_kept_replicas(view, loaded))}
     with_data = [spec for spec in written.values() if _writes_volumes(spec)]
     open_ = [spec for spec in with_data if not spec.standby and spec.name not in loaded.exempt]
-    is_alone = sum(spec.name not in loaded.exempt for spec in with_data) == 1
     # A standby stays until the file ends it, even if the checks then refuse the deploy.
     firm = {spec.name for spec in open_ if _recorded(view, spec) is not None}
     chosen = {
-        spec.name: evolve(spec, standby=_kind_for(view, spec, may_stream and is_alone))
+        spec.name: evolve(spec, standby=_kind_for(view, spec))
         for spec in open_
         if spec.name in firm or _can_have_one(view, spec, tell)
     }
@@ -216,23 +205,21 @@ def _recorded(view: View, spec: ServiceSpec) -> StandbyPolicy | None:
 def _with_former_limit(view: View, spec: ServiceSpec) -> ServiceSpec:
     """Return the spec with its `max_loss` as release 0.6 has stored it, if that means the same.
 
-    That release had no `allows_loss`, which only a mirrored group heeds.
+    That release had no `allows_loss`, which an unconverted group does not heed.
     """
     present = next((service for service in specs_in(view) if service.name == spec.name), None)
     if not (spec.standby and spec.standby.allows_loss and present and present.standby):
         return spec
-    ways = {row.copying for row in volume_groups_of(view, spec.name)}
-    if ways != {Copying.UNCONVERTED} or present.standby.max_loss_s != spec.standby.max_loss_s:
+    is_old = any(row.is_unconverted for row in volume_groups_of(view, spec.name))
+    if not is_old or present.standby.max_loss_s != spec.standby.max_loss_s:
         return spec
     return evolve(spec, standby=evolve(spec.standby, allows_loss=present.standby.allows_loss))
 
 
-def _kind_for(view: View, spec: ServiceSpec, is_only_data: bool) -> StandbyPolicy:
-    """Return the kind of standby. A stream is chosen only where snapshots would lose commits."""
-    if (recorded := _recorded(view, spec)) is not None:
-        return STREAM if recorded.streams else ONE_COPY
-    is_postgres = database_of(spec.task) == POSTGRES and not spec.mode.is_job
-    return STREAM if is_postgres and is_only_data and not would_mirror(view, [spec]) else ONE_COPY
+def _kind_for(view: View, spec: ServiceSpec) -> StandbyPolicy:
+    """Return the mirror, unless the service has a stream already."""
+    recorded = _recorded(view, spec)
+    return STREAM if recorded is not None and recorded.streams else ONE_COPY
 
 
 def _can_have_one(view: View, spec: ServiceSpec, tell: Tell) -> bool:
@@ -249,13 +236,10 @@ def _can_have_one(view: View, spec: ServiceSpec, tell: Tell) -> bool:
 
 
 def _without_faults(view: View, stack: str, written: Specs, chosen: Specs, tell: Tell) -> Specs:
-    """Return the choices that the checks accept. A stream falls back to `standby: true`."""
+    """Return the choices that the checks accept."""
     chosen = dict(chosen)
     while found := next(_choices_at_fault(view, stack, written, chosen), None):
         names, fault = found
-        if streams := [name for name in names if chosen[name].standby == STREAM]:
-            chosen |= {name: evolve(chosen[name], standby=ONE_COPY) for name in streams}
-            continue
         who, why = listed(names, most=MOST_NAMED), "; ".join((fault.message, *fault.details))
         tell(warning(f"{who} {'get' if names[1:] else 'gets'} no standby: {why}; see `{HELP}`"))
         chosen = {name: spec for name, spec in chosen.items() if name not in names}
@@ -319,8 +303,8 @@ def named(
 ) -> ServiceSpec:
     """Return the spec with names for the unnamed volumes that this standby is to copy.
 
-    While `standby` is yet to be chosen, PostgreSQL's unused volume gets no name: as a second
-    volume, it would rule a stream out.
+    While `standby` is yet to be chosen, PostgreSQL's unused volume gets no name, since it
+    stays empty.
     """
     if not can_get_names(spec):
         return spec

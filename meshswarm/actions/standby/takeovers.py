@@ -12,7 +12,12 @@ from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, views, wait
 from meshswarm.client import Client
 from meshswarm.control.standby.candidates import can_own, is_open, takers_of
-from meshswarm.control.standby.prospects import lack_of_capacity, lack_on_primary, prospect_of
+from meshswarm.control.standby.prospects import (
+    CONVERT,
+    lack_of_capacity,
+    lack_on_primary,
+    prospect_of,
+)
 from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.standby.wanted import leaders_in
 from meshswarm.control.volumes.host_volumes import is_lost
@@ -24,10 +29,8 @@ from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import whole_of
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.standby import (
-    Copying,
     CopyState,
     Offer,
-    PoolFacts,
     Takeover,
     TakeoverKind,
     VolumeGroup,
@@ -116,9 +119,7 @@ def switched(row: VolumeGroup) -> Step:
     def step(view: View, now: VolumeGroup) -> str:
         if now.epoch > row.epoch:
             last = now.last_switch
-            is_exact = row.copying is not Copying.UNCONVERTED
-            is_safe = row.is_lost or (is_exact and last and last.lost_ms == 0)
-            if last and last.kind is TakeoverKind.LOST and not is_safe:
+            if last and last.kind is TakeoverKind.LOST and last.lost_ms != 0 and not row.is_lost:
                 said = switch_in_words(view, now, last)
                 raise MeshswarmError(f"the last writes could not be sent: {said}")
             if row.moves_to not in (None, now.primary) and not row.is_lost:
@@ -204,11 +205,11 @@ def _check_move(view: View, row: VolumeGroup, target: Node, *, force: bool) -> N
     if row.is_lost:
         way = prospect_of(view, row)
         raise Conflict(f"{cannot}: {name_of(view, row.primary)} is down, and {way}")
+    if row.is_unconverted:
+        raise Conflict(f"{cannot}: it is not converted from release 0.6", hint=CONVERT)
     if row.primary in view.nodes and gives_no_snapshot(view.nodes[row.primary], row):
         hint = f"meshswarm volume takeover {row.main_volume}"
-        if row.mirror is not None:
-            raise Conflict(f"{cannot} in the usual way: its pool has failed", hint=hint)
-        raise Conflict(f"{cannot} without loss: its pool can take no last snapshot", hint=hint)
+        raise Conflict(f"{cannot} in the usual way: its pool has failed", hint=hint)
     if target.id == row.primary:
         hint = f"meshswarm volume move {row.main_volume} --cancel"
         raise Conflict(f"{row.title} is being moved away from {target.name}", hint=hint)
@@ -222,7 +223,8 @@ def _check_target(view: View, row: VolumeGroup, target: Node, cannot: str, *, fo
     if against := why_unfit(target, members_of(view, row)):
         raise Conflict(f"{cannot}: {against}")
     if not row.policy.streams and not can_own(view, row)(target):
-        raise Conflict(f"{cannot}: {_why_no_copy(row, target)}", hint="meshswarm help standby")
+        why = f"the overlay does not connect {target.name} with its primary"
+        raise Conflict(f"{cannot}: {why}", hint="meshswarm help standby")
     if against := why_cannot_start(view, row, target.id):
         raise Conflict(f"{cannot}: {against}", hint=f"{target.name} checks again within a minute")
     if lack := lack_of_capacity(view, row, target.id):
@@ -239,18 +241,6 @@ def _check_target(view: View, row: VolumeGroup, target: Node, cannot: str, *, fo
             f"the unnamed volumes of {listed(unnamed)} cannot move",
             hint="with --force their data is deleted, and the tasks start with new ones",
         )
-
-
-def _why_no_copy(row: VolumeGroup, node: Node) -> str:
-    """Return why a node that could run the services can get no copy of this group."""
-    pool = node.description.volume_pool or PoolFacts()
-    if row.mirror is None:
-        return f"it is copied by snapshots, which {node.name} cannot keep: {pool.obstacle}"
-    if pool.mirror_obstacle == "":
-        return f"the overlay does not connect {node.name} with its primary"
-    return (
-        f"{node.name} cannot mirror, since {pool.mirror_obstacle or 'it runs an earlier release'}"
-    )
 
 
 def _check_streaming(view: View, row: VolumeGroup, target: Node, cannot: str) -> None:
@@ -328,7 +318,7 @@ async def _best_copy(client: Client, view: View, row: VolumeGroup) -> tuple[Node
         way = prospect_of(view, row)
         raise Conflict(f"no standby is ready to take {row.title} over yet", details=[str(way)])
     after_ms, node_id = max(copies, key=lambda copy: (copy[1] in row.synchronous, copy))
-    if row.copying is Copying.UNCONVERTED:
+    if row.is_unconverted:
         return node_id, writes_in_words(None, after_ms)
     is_sync = node_id in row.synchronous and not row.may_have_other_writer
     return node_id, lack_of(view, row, Offer(snapshot="", lacks_ms=0 if is_sync else None))
@@ -388,7 +378,7 @@ async def take_over(
     await follow_switch(client, row, "taken over", wait_s, tell)
 
 
-# --- what only the nodes know: the lag of their copies, and their retained data -------------------
+# --- what only the nodes know: the progress of their copies, and their retained data --------------
 
 ANSWER_S = 3.0
 """How long a node may take to answer a question."""

@@ -24,13 +24,15 @@ def work_on_groups(view: View, service: Service) -> str:
     for task in (task for task in view.tasks_of(service.id) if task.is_live and task.node_id):
         row, node = volume_group_of(view, task), view.nodes.get(task.node_id or NodeId(""))
         if row is not None and row.takeover is not None and not row.is_lost:
-            return f"the takeover of {row.title} is under way"
+            return (
+                f"the {'conversion' if row.conversion else 'takeover'} of {row.title} is under way"
+            )
         own = set(volumes_in(service.spec, task.slot))
-        if any(
-            len(volume_groups_with(view, group)) > 1 for group in wishes.groups if group.names & own
-        ):
+        rows = [volume_groups_with(view, group) for group in wishes.groups if group.names & own]
+        is_open = not any(group.is_unconverted for some in rows for group in some)
+        if is_open and any(len(some) > 1 for some in rows):
             return "its volumes are joining a volume group"
-        is_able = node is not None and can_keep(node, [service.spec])
+        is_able = is_open and node is not None and can_keep(node, [service.spec])
         changing = (own & wanted) - groups.keys() if is_able else set()
         if row is not None:
             changing |= own & (row.changes.keys() | wishes.plain.intersection(row.names))

@@ -271,7 +271,7 @@ REST = 10
 """How many times as long as the child has worked the next one waits, but at most `KEPT_S`."""
 
 KEPT_S = 60.0
-"""How long verdicts hold while the cluster does not change. The lags of copies change anyway."""
+"""How long verdicts hold while the cluster does not change. The links of managers change anyway."""
 
 
 class Judge:

@@ -17,7 +17,6 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
-from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.actions.vitals import requests_now
 from meshswarm.api.access import caller_of
 from meshswarm.api.backend import LOCAL_ADMIN
@@ -42,8 +41,6 @@ TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
 KEPT_MS = 10_000
 """How long the metrics of an unchanged state are used again. Some alerts end with time."""
 
-STANDBYS_S = 1.0
-"""How long a scrape waits for the standbys to say their lag."""
 
 TARGETS_AT_ONCE = 500
 """How many targets are written in one piece."""
@@ -83,11 +80,9 @@ async def metrics(request: Request) -> Response:
     backend, exporter = backend_of(request), _exporter_of(request)
     offers = request.headers.get("accept-encoding", "").replace(" ", "").split(",")
     compressed = "gzip" in offers
-    copies = await copy_statuses(backend.client_of(LOCAL_ADMIN), backend.view, STANDBYS_S)
     async with exporter.turn:
         manager, cluster = backend.manager, backend.settings.cluster.name
         facts = Facts(cluster, manager.status(), backend.view, manager.proposals.log_time_ms())
-        facts.copies = copies
         facts.requests = await requests_now(backend.client_of(LOCAL_ADMIN), facts.view)
         text = await asyncio.to_thread(exporter.text, facts, compressed=compressed)
     headers = {"Content-Type": TEXT_FORMAT, "Vary": "Accept-Encoding"}

@@ -27,10 +27,9 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.standby import CopyState, Standby, VolumeGroup
-from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import TaskState
 from meshswarm.model.vitals import Requests
-from meshswarm.reports.explain.standby import lost_ms_of
+from meshswarm.reports.explain.standby import lag_ms_of, lost_ms_of
 from meshswarm.reports.problems.services import is_failed
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.lookups.jobs import has_failed, last_result
@@ -72,7 +71,6 @@ class Facts:
         self.status = status
         self.view = view
         self.now_ms = now_ms
-        self.copies: Statuses = {}
         """The answers of the standbys."""
         self.requests: Mapping[ServiceId, Requests] = {}
 
@@ -219,9 +217,8 @@ def _copies(facts: Facts) -> Iterable[tuple[tuple[str, str], Standby, int | None
     """Yield the labels, the row and the lag of each copy."""
     for row in _groups(facts):
         for standby in row.standbys:
-            status = facts.copies.get((row.id, standby.node_id))
             labels = row.names[0], name_of(facts.view, standby.node_id)
-            yield labels, standby, status.lag_ms if status else None
+            yield labels, standby, lag_ms_of(facts.view, row, standby)
 
 
 def _lost_s(row: VolumeGroup) -> float | None:
@@ -341,12 +338,8 @@ OF_MANAGER = {
         _requests("service_latency_p95_seconds", "Time within which 95 % were answered.",
                   lambda r: r[1].p95_ms / 1_000 if r[1].p95_ms else None),
     ),
-    "Lag of standby copies": (
-        _copy("standby_lag_seconds", "Age of a copy. Left out if its node does not say it in 1 s.",
-              lambda c: _seconds(c[2])),
-    ),
 }
-"""The metrics in which managers differ. Only lags and requests cost more in a larger cluster."""
+"""The metrics in which managers differ. Only requests cost more in a larger cluster."""
 
 OF_CLUSTER = {
     "Cluster": (
@@ -432,6 +425,8 @@ OF_CLUSTER = {
     "Standby copies": (
         _copy.info("standby_info", "A copy of a volume group (by its first volume), and its state.",
                    state=lambda c: c[1].state.value),
+        _copy("standby_lag_seconds", "0 for a copy that is in sync; left out for any other.",
+              lambda c: _seconds(c[2])),
         _set("standby_copies_desired", "Copies that the volume group should have.",
              lambda s: s.policy.copies),
         _set("standby_copies_whole", "Copies that were in sync when their nodes last reported.",

@@ -17,7 +17,12 @@ from meshswarm.model.standby import Standby, VolumeGroup
 from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
 from meshswarm.model.volume import FILES_VOLUME, HeldVolumes
-from meshswarm.reports.explain.standby import copies_in_lines, recent_failover
+from meshswarm.reports.explain.standby import (
+    conversion_step,
+    copies_in_lines,
+    lag_ms_of,
+    recent_failover,
+)
 from meshswarm.reports.problems.standby import under_way
 from meshswarm.reports.wording import instant, node_name
 from meshswarm.store.lookups.disks import Needs, claims, engine_name, tasks_with
@@ -172,7 +177,7 @@ class ClusterVolumes:
             "node": node_name(self._view, standby.node_id),
             "node_state": self._state_of(standby.node_id),
             "state": standby.state.value,
-            "lag_ms": status.lag_ms if status else None,
+            "lag_ms": lag_ms_of(self._view, row, standby),
             "received_bytes": status.received_bytes if status else None,
             "message": standby.obstacle or why_cannot_start(self._view, row, standby.node_id),
         }
@@ -182,9 +187,12 @@ class ClusterVolumes:
         found = group_among(self._view, cast("list[str]", row["volumes"]), (node_id,))
         if found is None:
             return ""
+        if step := not found.is_lost and conversion_step(found):
+            return f"being converted: {step}"
         said = "; ".join(copies_in_lines(self._view, found, self._statuses))
         if found.takeover is None:  # a narrow terminal shows the cell without its heading
             said = f"standby on {said}" if found.standbys else said
+            said = f"not converted; {said}" if found.is_unconverted else said
             last = recent_failover(found, self._view.clock_ms)
             return f"{said}; taken over from {last.source_name} without loss" if last else said
         now = under_way(self._view, found, found.takeover)

@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 from attrs import evolve
 
-from meshswarm.actions.simulation import lags_of, question_of, state_and_managers
+from meshswarm.actions.simulation import question_of, state_and_managers
 from meshswarm.actions.stacks.project import load_stack
 from meshswarm.cli.autoscale.status import verdicts_of
 from meshswarm.cli.contexts.connection import ask
@@ -158,8 +158,6 @@ def simulate(
     )
     if changes:
         question = evolve(question, load=_load(options, view, question, changes))
-    if view.volume_sets:
-        question = evolve(question, lags=ask(options, lambda client: lags_of(client, view)))
     providers = assumed_providers(view, node_ms)
     _show(options, view, evolve(question, span_ms=span_ms, assumed=assumed, providers=providers))
 

@@ -59,7 +59,7 @@ def preamble(view: View, question: Question) -> Iterator[str]:
         f"{lasting(question.policy.down_ms)}"
     )
     if view.volume_sets:
-        yield f"assumed: standby copies keep their lag, and a new one takes {lasting(COPY_MS)}"
+        yield f"assumed: a standby copy gets in sync within {lasting(COPY_MS)}"
     for name, provider in question.providers.items():
         yield f"assumed: {_provider(name, provider)}"
         if provider.basis != "given" and view.node_pools[name].state.list_error:

@@ -61,7 +61,7 @@ ATTRIBUTES: Rows = (
         "volumes.max_loss",
         _max_loss,
         "A copy that is not in sync takes over by itself if it lacks at most this time of writes. "
-        "By default it waits for `volume takeover`; for copies by snapshots, the default is 1m",
+        "By default it waits for `volume takeover`",
     ),
 )
 

@@ -7,11 +7,10 @@ from meshswarm.control.scheduling.loads import Load
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import Copying, CopyState, Standby, VolumeGroup
-from meshswarm.store.lookups.mirrors import can_link, can_mirror
+from meshswarm.model.standby import CopyState, Standby, VolumeGroup
+from meshswarm.store.lookups.mirrors import can_link
 from meshswarm.store.lookups.standby import can_start_groups, members_of, why_cannot_start
-from meshswarm.store.lookups.streams import can_keep_copy, streamed, why_no_groups
-from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
+from meshswarm.store.lookups.streams import streamed, why_no_groups
 from meshswarm.store.view import View
 
 STALL_MS = 120_000
@@ -33,36 +32,23 @@ def can_run(members: list[ServiceSpec], *, streams: bool = False) -> Callable[[N
 
 
 def can_own(view: View, row: VolumeGroup) -> Callable[[Node], bool]:
-    """Return a function that tells whether a node could own this volume group."""
+    """Return a function that tells whether a node could own this volume group.
+
+    No node can get the data of a group that is not converted.
+    """
     fits = can_run(members_of(view, row), streams=row.policy.streams)
     primary = view.nodes.get(row.primary)
 
     def gets_copy(node: Node) -> bool:
-        if primary is None or primary.id == node.id or row.copying is Copying.UNCONVERTED:
+        if primary is None or primary.id == node.id:
             return True
-        if row.copying is Copying.MIRROR:
+        if row.mirror is not None:
             return can_link(node, primary)
         # PostgreSQL's files differ between architectures.
         is_alike = node.description.arch == primary.description.arch
         return is_alike and node.is_wired >= primary.is_wired
 
-    return lambda node: fits(node) and can_keep_copy(node, row) and gets_copy(node)
-
-
-def is_mirrored(view: View, primary: Node, members: list[ServiceSpec]) -> bool:
-    """Return whether a new group of these services is mirrored.
-
-    It is, unless only snapshots can give it a standby: on hosts that lack something for the
-    mirror, or while some nodes are of release 0.6.
-    """
-    pool = primary.description.volume_pool
-    if pool is None or streamed(members) or not can_mirror(primary):
-        return False
-    others = [node for node in filter(can_run(members), view.nodes.values()) if node != primary]
-    pools = (node.description.volume_pool for node in others)
-    has_other_way = not pool.obstacle and any(other and not other.obstacle for other in pools)
-    is_best = not has_other_way or any(can_mirror(x) and can_link(primary, x) for x in others)
-    return is_best and managers_know(view, WITH_SAFE_DEFAULTS)
+    return lambda node: not row.is_unconverted and fits(node) and gets_copy(node)
 
 
 def possible_copies(view: View, row: VolumeGroup) -> int:

@@ -18,7 +18,7 @@ from meshswarm.control.standby.standbys import (
 )
 from meshswarm.control.standby.wanted import company_of, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
-from meshswarm.formats.text_codes import TOO_OLD
+from meshswarm.formats.text_codes import DATA_GONE, TOO_OLD
 from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
 from meshswarm.model.node import UNHEALTHY_EVENT, Availability, Node
@@ -43,13 +43,18 @@ from meshswarm.store.lookups.volume_transfers import (
     tasks_beside,
     tasks_using,
 )
-from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, NoteStopped, SwitchPrimary
+from meshswarm.store.topics.standby import (
+    BeginTakeover,
+    CancelTakeover,
+    NoteStopped,
+    SwitchPrimary,
+)
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 
-UNHEALTHY_MS, LOSSY_MS = 15_000, 60_000
-"""How long an unhealthy primary, and one on a lossy link, may take for its last snapshot, beyond
-the grace period. Then it is fenced."""
+UNHEALTHY_MS = 15_000
+"""How long an unhealthy primary may take to hand over, beyond the grace period. Then it is
+fenced."""
 
 PAUSE_MS = 300_000
 """The time after a failed takeover before the leader stops the tasks for another one."""
@@ -190,28 +195,23 @@ def _is_ready_to_follow(view: View, row: VolumeGroup, target: NodeId) -> bool:
 
 
 def _seized_after_ms(view: View, row: VolumeGroup, takeover: Takeover, grace_ms: int) -> int:
-    """Return how long an unhealthy primary may take to hand over.
-
-    If that seems hopeless, the wait ends before the copy has grown too old to take over.
-    """
+    """Return how long an unhealthy primary may take to hand over; 0 if that is hopeless."""
     primary, target = view.nodes[row.primary], row.standby(takeover.target)
     if target is None or target.offer is not None:
         return grace_ms + STALL_MS
-    if gives_no_snapshot(primary, row) and not takeover.snapshot:
-        return 0
-    if row.mirror is not None and target.node_id in row.synchronous:  # a seizure loses nothing
-        is_lossy = primary.suffers(ConditionKind.LINK) and not takeover.is_stopped
-        is_hopeless = is_lossy or (primary.suffers(ConditionKind.OVERLAY) and not takeover.snapshot)
-        return 0 if is_hopeless else grace_ms + UNHEALTHY_MS  # its tasks wait for that link
-    if primary.suffers(ConditionKind.LINK):
-        return grace_ms + (STALL_MS if takeover.snapshot else LOSSY_MS)
-    is_sending = bool(takeover.snapshot) and not target.obstacle
-    allowed_ms = grace_ms + (STALL_MS if is_sending else UNHEALTHY_MS)
-    is_damaged = primary.suffers(ConditionKind.POOL) and not primary.description.low_volume_pool
-    if (is_damaged or target.obstacle) and target.state is CopyState.BEHIND:
-        old_at_ms = target.since_ms + round(1_000 * row.policy.max_loss_s / 4)
-        return min(allowed_ms, old_at_ms - takeover.began_ms)
-    return allowed_ms
+    is_lossless = row.mirror is not None and target.node_id in row.synchronous
+    is_hopeless = gives_no_snapshot(primary, row) or (is_lossless and _holds_writes(primary))
+    return 0 if is_hopeless and not takeover.snapshot else grace_ms + UNHEALTHY_MS
+
+
+def _holds_writes(primary: Node) -> bool:
+    """Return whether writes to a mirror wait for the node's link or pool, so that no task can stop.
+
+    The loss of another group's data is a condition of the pool too, but it holds up no write.
+    """
+    kinds = (ConditionKind.LINK, ConditionKind.OVERLAY, ConditionKind.POOL)
+    own = (condition for condition in primary.conditions if not condition.is_shared)
+    return any(x.kind in kinds and not x.message.startswith(DATA_GONE) for x in own)
 
 
 def hand_over(state: PassState, row: VolumeGroup, takeover: Takeover) -> None:

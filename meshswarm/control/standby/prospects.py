@@ -32,6 +32,9 @@ from meshswarm.store.lookups.volume_transfers import is_lost, name_of, tasks_bes
 from meshswarm.store.lookups.volumes import slot_of
 from meshswarm.store.view import View
 
+CONVERT = "meshswarm cluster upgrade --volumes"
+"""Converts the volume groups of release 0.6."""
+
 
 def prospect_of(view: View, row: VolumeGroup) -> Prospect:
     """Return how the volume group gets another primary, if its own is down or being emptied."""
@@ -42,7 +45,13 @@ def prospect_of(view: View, row: VolumeGroup) -> Prospect:
         if row.primary in view.nodes:
             lead = f"start {name_of(view, row.primary)} and nothing is lost, or use that data"
         return Prospect(f"{text}, which lacks {writes_since(lost)}", command, lead)
-    return without_capacity(view, row) or prospect_if_capacity(view, row)
+    if row.is_unconverted and not is_lost(view, row.primary):
+        return Prospect("data of release 0.6 moves only after its conversion", CONVERT)
+    way = without_capacity(view, row) or prospect_if_capacity(view, row)
+    if row.is_unconverted and not way.command and not (row.takeover and row.takeover.is_accepted):
+        command = f"meshswarm volume takeover {row.main_volume}"
+        return Prospect("the copy dates from release 0.6", command, "to start from it")
+    return way
 
 
 def last_retained(view: View, row: VolumeGroup) -> Switch | None:

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from meshswarm.control.colocation.groups import tasks_named
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.standby.candidates import can_run, is_mirrored
+from meshswarm.control.standby.candidates import can_run
 from meshswarm.control.standby.wanted import (
     Wanted,
     Wishes,
@@ -141,6 +141,8 @@ def _create(state: PassState, wanted: Wanted) -> None:
     primary = nodes.pop()
     if not _is_ready(view, primary) or not can_keep(view.nodes[primary], wanted.members):
         return
+    if not (wanted.policy.streams or managers_know(view, WITH_SAFE_DEFAULTS)):
+        return
     changes = _joining(state, primary, wanted.names)
     if changes.keys() == wanted.names:
         if not wanted.policy.streams:
@@ -151,7 +153,7 @@ def _create(state: PassState, wanted: Wanted) -> None:
         shape = ShapeVolumeGroup(
             id=group_id, node_id=primary, policy=wanted.policy, services=services
         )
-        shape = evolve(shape, is_mirrored=is_mirrored(view, view.nodes[primary], [*wanted.members]))
+        shape = evolve(shape, is_mirrored=not wanted.policy.streams)
         state.do(evolve(shape, changes=changes, former_switches=_former_switches(view, services)))
 
 
@@ -206,6 +208,8 @@ def _reshape(state: PassState, row: VolumeGroup, wishes: Wishes) -> None:
     changes: dict[str, Change] = {}
     if not is_switching(row) and not is_being_restored(state.view, row):
         new = names.difference(groups_by_volume(state.view), *(wanted.names for wanted, _ in led))
+        if row.is_unconverted:  # its pool takes no further volume
+            new = set()
         if not is_being_joined(state.view, row):
             new |= {name for name in names if row.changes.get(name) is Change.RELEASE}
         fits = len(new | row.volumes) <= (1 if row.policy.streams else MAX_VOLUMES)
@@ -228,6 +232,8 @@ def _can_join(view: View, row: VolumeGroup, first: VolumeGroup, wanted: Wanted) 
 
     A group that has copies waits until the leading group can get new ones, unless it never could.
     """
+    if row.is_unconverted or first.is_unconverted:
+        return False
     primary = view.nodes[row.primary]
     is_low = primary.description.low_disk or primary.description.low_volume_pool
     is_well = primary.availability is not Availability.DRAIN and not (primary.conditions or is_low)

@@ -29,7 +29,7 @@ from meshswarm.model.network import MAX_ADDRESSED_TASKS
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.service import RuntimeKind, Service
-from meshswarm.model.standby import Copying, CopyState, Standby, TakeoverKind, VolumeGroup
+from meshswarm.model.standby import CopyState, Standby, TakeoverKind, VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.store.lookups.standby import (
     addresses_in,
@@ -39,7 +39,7 @@ from meshswarm.store.lookups.standby import (
     standby_addresses,
     why_cannot_start,
 )
-from meshswarm.store.lookups.streams import can_keep_copy, streamed
+from meshswarm.store.lookups.streams import streamed, why_no_groups
 from meshswarm.store.topics.standby import CloseFailback, GuideStream, MoveVolumeGroup, SetStandbys
 from meshswarm.store.view import View
 
@@ -47,12 +47,8 @@ ZONE_LABEL = "zone"
 
 ANSWERING = (NodeState.READY, NodeState.UNSTABLE)
 
-PATIENCE_MS = 300_000
-"""How long a standby with a complete copy may be down before another node gets a copy. A reboot
-should not cost a copy of everything."""
-
-SHORT_PATIENCE_MS = 45_000
-"""How long a standby may be shut down or stuck before it is replaced. A usual reboot is shorter."""
+PATIENCE_MS = 45_000
+"""How long a standby may be down or stuck before it is replaced. A usual reboot is shorter."""
 
 HOLD_MS = 20_000
 """How long new connections wait for a streamed volume group that moves."""
@@ -72,7 +68,8 @@ def choose_standbys(state: PassState) -> None:
         before = {standby.node_id for standby in row.standbys}
         chosen = before & nodes.keys()
         if row.takeover is None:
-            if not row.is_ended and row.primary in nodes and nodes[row.primary].state in ANSWERING:
+            is_copied = not (row.is_ended or row.is_unconverted)
+            if is_copied and row.primary in nodes and nodes[row.primary].state in ANSWERING:
                 chosen, candidate = _chosen(state, row, copies)
             if chosen != before or not all(node_id in nodes for node_id in row.dropped):
                 copies.update(chosen - before)
@@ -208,9 +205,7 @@ def _is_worth_keeping(view: View, row: VolumeGroup, standby: Standby) -> bool:
         return True
     node, last = view.nodes[standby.node_id], row.last_switch
     has_handed_over = last and (last.kind, last.source) == (TakeoverKind.PLANNED, node.id)
-    slows_commits = row.copying is not Copying.UNCONVERTED and any(
-        x.kind is ConditionKind.LINK for x in node.conditions
-    )
+    slows_commits = any(condition.kind is ConditionKind.LINK for condition in node.conditions)
     return bool(has_handed_over) and node.state is not NodeState.DOWN and not slows_commits
 
 
@@ -251,12 +246,8 @@ def _counts_until_ms(row: VolumeGroup, standby: Standby, node: Node) -> int | No
     if node.is_unhealthy_for_groups or (is_down and is_off):
         return 0
     if is_down or is_off:
-        is_urgent = is_off or row.copying is not Copying.UNCONVERTED
-        patience_ms = SHORT_PATIENCE_MS if is_urgent else PATIENCE_MS
-        return 0 if standby.state is CopyState.COPYING else node.since_ms + patience_ms
-    is_late = standby.state is CopyState.BEHIND or row.copying is not Copying.UNCONVERTED
-    is_stuck = is_late and standby.obstacle and not row.obstacle
-    return standby.since_ms + SHORT_PATIENCE_MS if is_stuck else None
+        return 0 if standby.state is CopyState.COPYING else node.since_ms + PATIENCE_MS
+    return standby.since_ms + PATIENCE_MS if standby.obstacle and not row.obstacle else None
 
 
 def _rank(
@@ -317,7 +308,8 @@ def is_unsuited(view: View, row: VolumeGroup) -> bool:
     if primary.availability is Availability.DRAIN or primary.is_shutting_down:
         return True
     # An engine that does not answer makes its node unhealthy once that has lasted.
-    is_judged = can_keep_copy(primary, row) and RuntimeKind.DOCKER in primary.description.runtimes
+    has_pool = not why_no_groups(primary, streams=row.policy.streams)
+    is_judged = has_pool and RuntimeKind.DOCKER in primary.description.runtimes
     return is_judged and not can_own(view, row)(primary)
 
 
@@ -383,6 +375,7 @@ def awaits_copies(view: View, node_id: NodeId, *, must_go: bool) -> bool:
     rows = (
         row
         for row in view.volume_sets.values()
+        if not row.is_unconverted
         if may_have_to_take_over(view, row, node_id)
         or (not must_go and is_being_replaced(view, row, node_id))
     )

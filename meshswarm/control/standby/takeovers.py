@@ -49,7 +49,7 @@ from meshswarm.store.lookups.volume_transfers import (
     tasks_beside,
     tasks_using,
 )
-from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover
+from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, MoveVolumeGroup
 from meshswarm.store.view import View
 
 OFFERS_MS = 20_000
@@ -91,17 +91,28 @@ def drive_takeovers(
                 _take_from_unhealthy(state, row, row.takeover)
             elif is_lost(state.view, row.primary):
                 _replace_primary(state, row, silent_ms.get(row.primary, 0), liveness, policy)
-            elif row.takeover is None and row.conversion is not None:
-                plan_conversion(state, row, row.conversion)
-            elif row.takeover is None:
-                plan_move(state, row)
-            elif row.takeover.kind is TakeoverKind.CONVERSION:
-                finish_conversion(state, row, row.takeover)
-            elif row.is_lost:
-                state.do(CancelTakeover(id=row.id, takeover=row.takeover.number))
             else:
-                hand_over(state, row, row.takeover)
+                _drive_with_primary(state, row)
         close_failback(state, row)
+
+
+def _drive_with_primary(state: PassState, row: VolumeGroup) -> None:
+    """Take the next step for a volume group whose primary is up, and is not being seized."""
+    takeover = row.takeover
+    is_moving = takeover.kind is TakeoverKind.PLANNED if takeover else row.moves_to is not None
+    if row.is_unconverted and is_moving:  # a leader of release 0.6 has accepted the move
+        state.do(MoveVolumeGroup(id=row.id, node_id=None))
+    elif takeover is None:
+        if row.conversion is not None:
+            plan_conversion(state, row, row.conversion)
+        elif not row.is_unconverted:
+            plan_move(state, row)
+    elif takeover.kind is TakeoverKind.CONVERSION:
+        finish_conversion(state, row, takeover)
+    elif row.is_lost:
+        state.do(CancelTakeover(id=row.id, takeover=takeover.number))
+    else:
+        hand_over(state, row, takeover)
 
 
 # --- a lost primary -------------------------------------------------------------------------------

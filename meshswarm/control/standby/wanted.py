@@ -117,8 +117,8 @@ def _stays_apart(view: View, whole: Wanted, is_released: Callable[[ServiceSpec],
     is_parted = all(any(names <= part.names for part in whole.parts) for names in pooled)
     has_begun = len(members) > 1 and any(members <= set(row.services) for row in rows)
     is_due = not rows or has_begun or any(map(is_released, whole.company))
-    has_snapshots = sum(map(has_own_snapshots, rows)) > 1
-    return whole.policy.streams or (is_parted and (has_snapshots or not is_due))
+    is_barred = sum(map(has_own_snapshots, rows)) > 1 or any(row.is_unconverted for row in rows)
+    return whole.policy.streams or (is_parted and (is_barred or not is_due))
 
 
 def _is_released(view: View, spec: ServiceSpec) -> bool:
@@ -146,7 +146,7 @@ def volume_groups_with(view: View, wanted: Wanted) -> list[VolumeGroup]:
         # PostgreSQL is copied only while it runs, so it cannot move to a service that it needs.
         stays = any(map(partners_of, users)) == row.policy.streams
         is_alike, own = row.policy.streams == wanted.policy.streams, wanted.names & {*row.names}
-        worth = has_own_snapshots(row), row.mirror is not None
+        worth = row.is_unconverted, has_own_snapshots(row)  # an unconverted group cannot follow
         return bool(own), is_alike, worth, stays, len(row.names), row.id
 
     return sorted(rows.values(), key=rank, reverse=True) if len(rows) > 1 else [*rows.values()]

@@ -14,7 +14,6 @@ from meshswarm.formats.wording import listed, size, span
 from meshswarm.model.node import NodeState
 from meshswarm.model.standby import (
     LEASE_S,
-    Copying,
     CopyState,
     Offer,
     Standby,
@@ -105,7 +104,7 @@ def copy_state(view: View, row: VolumeGroup, standby: Standby) -> str:
 
 
 def copies_in_lines(view: View, row: VolumeGroup, statuses: Statuses) -> list[str]:
-    """Return the node, the state and the lag of each copy."""
+    """Return the node and the state of each copy."""
     lines = [
         _line(view, row, standby, statuses.get((row.id, standby.node_id)))
         for standby in row.standbys
@@ -114,6 +113,8 @@ def copies_in_lines(view: View, row: VolumeGroup, statuses: Statuses) -> list[st
 
 
 def _line(view: View, row: VolumeGroup, standby: Standby, status: CopyStatus | None) -> str:
+    if row.is_unconverted:
+        return f"{name_of(view, standby.node_id)} {row.state_in_words(standby)}"
     if standby.node_id in view.nodes and (
         why_unhealthy := view.nodes[standby.node_id].why_unhealthy
     ):
@@ -133,15 +134,29 @@ def _line(view: View, row: VolumeGroup, standby: Standby, status: CopyStatus | N
 
 
 def _progress(row: VolumeGroup, standby: Standby, status: CopyStatus | None) -> str:
-    """Return how much of a copy has arrived, or else the lag of one that is made by snapshots."""
+    """Return how much of a copy has arrived, unless it is complete."""
     if status is None:
         return "no answer"
     is_catching_up = row.mirror and standby.node_id not in row.synchronous and not row.is_lost
     if standby.state is CopyState.COPYING or is_catching_up:
         return f"{size(status.received_bytes)} received"
-    if row.copying is not Copying.UNCONVERTED:
+    return ""
+
+
+def lag_ms_of(view: View, row: VolumeGroup, standby: Standby) -> int | None:
+    """Return 0 if the copy is up and has every synced write; otherwise its age is not known."""
+    return 0 if standby.node_id in row.synchronous and not is_lost(view, standby.node_id) else None
+
+
+def conversion_step(row: VolumeGroup) -> str:
+    """Return what the conversion of the group is doing; "" if none is under way."""
+    if row.conversion is None:
         return ""
-    return "lag unknown" if status.lag_ms is None else f"lag {span(status.lag_ms)}"
+    if row.takeover is not None and row.takeover.kind is TakeoverKind.CONVERSION:
+        return "its tasks are stopped while the last changes are copied"
+    if row.conversion.is_copied:
+        return "its tasks restart soon; running jobs and restores finish first"
+    return "its data is copied while its tasks run on"
 
 
 # --- co-located volumes that are not one volume group ---------------------------------------------
@@ -161,6 +176,8 @@ def divisions(view: View, unit: Wanted, wishes: Wishes) -> Iterator[tuple[str, s
         text = f"{row.title} follows {rows[0].title}{f' to {where}' * is_apart}, since {who} must"
         if unit.policy.streams:
             why = "PostgreSQL is copied separately"
+        elif any(group.is_unconverted for group in rows):
+            why = "they are copied separately until their conversion"
         elif has_own_snapshots(row):
             why = f"they are copied separately while {row.title} has snapshots"
         elif any(group is unit for group in wishes.groups):

@@ -297,8 +297,7 @@ class Code(Enum):
     Remove the obstacle that the problem names."""
     TAKEOVER_WAITS = "takeover_waits", ERROR, "standby", "", AlertKind.TAKEOVER_WAITS
     """The primary is down, and no standby can take over by itself: no node that is up has the
-    capacity and a copy in sync, or the service was removed. A copy by snapshots may be older than
-    `max_loss`, or than the last takeover, move or restore.
+    capacity and a copy in sync, or the service was removed.
 
     Bring the primary back, free capacity on a standby, or accept the loss with `volume takeover`.
     """
@@ -332,6 +331,18 @@ class Code(Enum):
     `standby: postgres` this is a note, since the database is in a named volume.
 
     Give the service a standby of its own, and deploy again: that names the volumes."""
+    UNCONVERTED = (
+        "unconverted",
+        WARNING,
+        "standby",
+        "meshswarm cluster upgrade --volumes",
+        AlertKind.STANDBY_MISSING,
+    )
+    """A volume group still lies in a pool of release 0.6. Its services run, but nothing copies its
+    data, so it cannot move, and waits for its host if that is lost. If it has a standby, the alert
+    comes after an hour.
+
+    Remove the obstacle that the problem names, and run `cluster upgrade --volumes`."""
     STANDBY_MISSING = "standby_missing", WARNING, "standby", _STANDBY, AlertKind.STANDBY_MISSING
     """A volume has fewer standbys that could take over than it asks for. A first copy counts, and
     so does a standby that is down for less than five minutes. If no copy is in sync or
@@ -346,9 +357,8 @@ class Code(Enum):
         "meshswarm volume ls",
         AlertKind.STANDBY_BEHIND,
     )
-    """A copy is stuck, or its snapshots lag so far that a takeover may wait for you; the alert
-    comes after a minute. Or a complete copy has been catching up for 15 minutes, or the primary's
-    node stays stopped.
+    """A copy has been stuck for a minute, a complete copy has been catching up for 15 minutes, or
+    the primary's node stays stopped.
 
     Remove the obstacle that the problem names."""
     STANDBY_COPYING = "standby_copying", WARNING, "standby", "meshswarm volume ls"
@@ -436,13 +446,10 @@ class Code(Enum):
     RECOVERED = "recovered", NOTE, "services"
     """An app that was hit by the loss of a node works again."""
     VOLUME_CHANGING = "volume_changing", NOTE, "standby"
-    """A volume is being moved, copied to a further node, or joined with another one."""
+    """A volume is being moved, converted, copied to a further node, or joined with another one."""
     TAKEN_OVER = "taken_over", NOTE, "standby"
     """A standby has taken over within the last day, and no write was lost. This is history, which
     only `why`, `volume ls` and the dashboard show."""
-    NOT_MIRRORED = "not_mirrored", NOTE, "standby", _STANDBY
-    """A volume group is copied by snapshots, because it dates from release 0.6, or because a host
-    lacks something for the mirror. A takeover loses its last seconds of writes."""
     NEW_IMAGE = "new_image", NOTE, "services", _WHY, AlertKind.NEW_IMAGE
     """The tag of a service's image has moved."""
     IMAGE_UNCHECKED = "image_unchecked", NOTE, "services", _WHY

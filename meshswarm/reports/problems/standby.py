@@ -9,7 +9,7 @@ from meshswarm.control.nodes.liveness import LivenessPolicy
 from meshswarm.control.standby import prospects
 from meshswarm.control.standby.candidates import takers_of
 from meshswarm.control.standby.takeovers import Wait, best_offer, patience_ms, wait_of
-from meshswarm.control.standby.wanted import Wanted, slots_to_carry, wishes_in
+from meshswarm.control.standby.wanted import Wanted, slots_to_carry, volume_groups_with, wishes_in
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.text_codes import DATA_GONE, FAILBACK, in_words
 from meshswarm.formats.wording import listed, seconds, span
@@ -17,10 +17,10 @@ from meshswarm.model.node import NodeRole
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.service import Service
 from meshswarm.model.standby import (
-    LEASE_S,
-    Copying,
+    CopyState,
     Switch,
     Takeover,
+    TakeoverKind,
     VolumeGroup,
 )
 from meshswarm.model.volume import HeldVolumes
@@ -35,7 +35,6 @@ from meshswarm.reports.problems.standby_copies import (
     is_away_since,
     lost_keeper,
     of_copies,
-    of_snapshot_copies,
 )
 from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MAX_VOLUMES
 from meshswarm.store.lookups.standby import (
@@ -50,13 +49,13 @@ from meshswarm.store.lookups.standby_prospects import (
     prospect_of_data,
     whole_copies,
 )
-from meshswarm.store.lookups.streams import can_keep
+from meshswarm.store.lookups.streams import why_no_groups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import owner_of, places_of, unnamed_home
 from meshswarm.store.view import View
 
-LEAST_LOSS_S = LEASE_S + 10
-"""The loss that a takeover after a power cut must allow for: the lease, and a copy's usual lag."""
+UPGRADE_MS = 3_600_000
+"""How long the copies of release 0.6 may be outdated without an alert, as during an upgrade."""
 
 HELP = Code.STANDBY_MISSING.command
 
@@ -127,6 +126,10 @@ def _of_volume_group(view: View, row: VolumeGroup, now_ms: int) -> Iterator[Grou
     if row.obstacle:
         said = f"{primary} cannot set up or copy {words.short_title(row)}"
         yield GroupFinding(Code.VOLUME_BLOCKED, volume, said, row.obstacle, node=primary)
+    if row.is_unconverted:
+        if row.takeover is None or row.takeover.kind is not TakeoverKind.CONVERSION:
+            yield _of_conversion(view, row, now_ms)
+        return
     if row.failure and now_ms < row.failed_ms + words.LOSS_TOLD_MS:
         said = f"{volume} stays on {primary}, since its move failed"
         failure = in_words(row.failure)
@@ -138,8 +141,23 @@ def _of_volume_group(view: View, row: VolumeGroup, now_ms: int) -> Iterator[Grou
         yield from (
             evolve(x, node=x.node or lost_keeper(view)) for x in _of_places(view, row, now_ms)
         )
-        yield from (_weak(row, reason) for reason in _weak_policy(row))
-        yield from of_snapshot_copies(view, row)
+
+
+def _of_conversion(view: View, row: VolumeGroup, now_ms: int) -> GroupFinding:
+    """Return the only problem of a group of release 0.6, or a note while it is being converted."""
+    volume, name = row.main_volume, words.short_title(row)
+    if row.conversion is not None:
+        said, step = f"{name} is being converted to a mirror", words.conversion_step(row)
+        since_ms = row.conversion.began_ms
+        return GroupFinding(Code.VOLUME_CHANGING, volume, said, step, since_ms=since_ms)
+    primary = view.nodes.get(row.primary)
+    more = [why_no_groups(primary, streams=False)] if primary else []
+    more += [f"the last attempt failed: {in_words(row.failure)}"] if row.failure else []
+    said, why = f"nothing copies {name}", "it is not converted from release 0.6"
+    outdated = (standby for standby in row.standbys if standby.state is not CopyState.WHOLE)
+    is_due = any(now_ms >= standby.since_ms + UPGRADE_MS for standby in outdated)
+    clauses = tuple(filter(None, more))
+    return GroupFinding(Code.UNCONVERTED, volume, said, why, more=clauses, is_due=is_due)
 
 
 def _of_places(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFinding]:
@@ -241,13 +259,20 @@ def _of_unhealthy_primary(view: View, row: VolumeGroup) -> Iterator[GroupFinding
         why, remedies = crowded.text, run(crowded.command)
     elif takers := words.takers_in_words(view, row):
         why = f"the copy on {takers} can take over"
-        harm = "nothing is lost" if words.has_sync(view, row) else "it may lack the last writes"
+        harm = "nothing is lost" if words.has_sync(view, row) else _harm_of_copy(row)
         remedies = (Remedy("wait", f"repair {primary.name}"), _take_over(row, takers, harm))
     said = f"{words.short_title(row)} is still on {primary.name}, which is unhealthy"
     found = GroupFinding(
         Code.VOLUME_STRANDED, volume, said, why, remedies=remedies, node=primary.name
     )
     yield after_old_data(found, primary)
+
+
+def _harm_of_copy(row: VolumeGroup) -> str:
+    """Return what a copy that is not in sync lacks."""
+    if row.is_unconverted:
+        return "it lacks all writes since the upgrade from release 0.6"
+    return "it may lack the last writes"
 
 
 def _take_over(row: VolumeGroup, takers: str, harm: str) -> Remedy:
@@ -260,7 +285,7 @@ def _of_full_primary(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
     """Yield what helps if the volume group's tasks wait for capacity on its own node."""
     if lack := prospects.lack_on_primary(view, row):
         where = primary = name_of(view, row.primary)
-        if not row.policy.streams:
+        if row.mirror is not None:
             where += " or on a standby"
         elif row.stream.sync and words.has_sync(view, row):
             where += f" or {name_of(view, row.stream.sync)}"
@@ -281,14 +306,6 @@ def _crowding(view: View, row: VolumeGroup) -> Iterator[str]:
         yield f"the tasks with {row.title} fit on no standby, since {lack}"
 
 
-def _weak_policy(row: VolumeGroup) -> Iterator[str]:
-    if row.copying is Copying.UNCONVERTED and row.max_loss_s < LEAST_LOSS_S:
-        yield (
-            f"after a power cut, the takeover of {row.title} may wait for you: a silent host can "
-            f"have served for {seconds(LEASE_S)}; set `max_loss` to {seconds(LEAST_LOSS_S)} or more"
-        )
-
-
 def _weak_votes(view: View, row: VolumeGroup, title: str = "the data") -> Iterator[str]:
     cure = "use three managers, of which one may be a witness"
     managers = [node for node in view.sorted_nodes() if node.role is NodeRole.MANAGER]
@@ -299,7 +316,7 @@ def _weak_votes(view: View, row: VolumeGroup, title: str = "the data") -> Iterat
             f"since the majority needs its vote; {cure}"
         )
     # Without a majority, a primary cannot stop waiting for its synchronous standby.
-    if len(managers) < 3 and (row.copying is not Copying.UNCONVERTED or not is_on_manager):
+    if len(managers) < 3:
         for node in (manager for manager in managers if row.standby(manager.id)):
             yield (
                 f"the tasks with {title} would stop if {node.name} went down, since it has "
@@ -312,6 +329,8 @@ def under_way(view: View, row: VolumeGroup, takeover: Takeover) -> GroupFinding:
     volume, name, primary = row.main_volume, words.short_title(row), name_of(view, row.primary)
     found = partial(GroupFinding, subject=volume, since_ms=takeover.began_ms, node=primary)
     takers = words.takers_in_words(view, row)
+    if takeover.kind is TakeoverKind.CONVERSION:
+        return _of_conversion(view, row, view.clock_ms)
     if takeover.target is not None:
         target = name_of(view, takeover.target)
         step = f"{target} has the last writes" if takeover.is_stopped else "its tasks have stopped"
@@ -325,13 +344,12 @@ def under_way(view: View, row: VolumeGroup, takeover: Takeover) -> GroupFinding:
         )
     if words.is_deputised(view, row):
         said = f"no copy of {name} gets in sync" if row.mirror else f"nothing of {name} is copied"
-        harm = "it may lack the last writes" if row.mirror else "it loses the writes since the stop"
         start = Remedy("wait", f"start the node on {primary}", command=START, node=primary)
         return found(
             Code.STANDBY_BEHIND,
             headline=f"{said} while its tasks run on",
             reason=f"the node on {primary} is stopped",
-            remedies=(start, _take_over(row, takers, harm)),
+            remedies=(start, _take_over(row, takers, _harm_of_copy(row))),
         )
     said, wait = f"{name} is on {primary}, which is down", wait_of(view, row, takeover)
     if wait not in (Wait.OFFER, None):
@@ -339,7 +357,9 @@ def under_way(view: View, row: VolumeGroup, takeover: Takeover) -> GroupFinding:
         remedies = (Remedy("wait", f"bring {primary} back"), *remedy)
         problem = found(Code.TAKEOVER_WAITS, headline=said, reason=why, remedies=remedies)
         return evolve(problem, occurrence=f"{takeover.began_ms} {wait.name}")
-    if row.mirror and not (takeover.is_accepted or row.max_loss_s or words.has_sync(view, row)):
+    if not (
+        row.policy.streams or takeover.is_accepted or row.max_loss_s or words.has_sync(view, row)
+    ):
         return found(Code.TAKEOVER_RUNNING, headline=said, more=("no copy that is up is in sync",))
     silence = span(round(patience_ms(view, row, LivenessPolicy()), -3))
     when = (
@@ -361,7 +381,7 @@ def _awaiting_person(view: View, row: VolumeGroup, wait: Wait) -> tuple[str, tup
         return f"the copy on {taker} may lack {lack}{limit}", (remedy,)
     way = prospects.prospect_of(view, row)
     if wait is not Wait.CAPACITY and (takers := words.takers_in_words(view, row)):
-        return way.text, (_take_over(row, takers, "it may lack the last writes"),)
+        return way.text, (_take_over(row, takers, _harm_of_copy(row)),)
     if all(is_lost(view, node_id) for node_id in whole_copies(view, row)):
         data_way = prospect_of_data(view, row)
         empty = Remedy("empty", "start empty", "the data is given up", data_way.command)
@@ -375,6 +395,8 @@ def _unformed(view: View, wanted: Wanted) -> Iterator[GroupFinding]:
     groups = groups_by_volume(view)
     if not (outside := sorted(wanted.names - groups.keys())):
         return
+    if any(row.is_unconverted for row in volume_groups_with(view, wanted)):
+        return  # they join after the conversion, which is the problem
     places = (pair for held in view.held_volumes.values() for pair in places_of(held).items())
     nodes = {node_id for name, node_id in places if name in wanted.names}
     where, why = listed(sorted(name_of(view, node_id) for node_id in nodes)), ""
@@ -383,10 +405,8 @@ def _unformed(view: View, wanted: Wanted) -> Iterator[GroupFinding]:
         why = f"the data is in unnamed volumes until the next task of {listed(slots)} has started"
     elif len(nodes) > 1:
         why = f"the data that must move together is on {where}"
-    elif node is not None and not can_keep(node, wanted.members):
-        pool = node.description.volume_pool
-        lack = pool and (pool.stream_obstacle if wanted.policy.streams else pool.lack)
-        why = f"{where} has no volume pool" + (f" ({lack})" if lack else "")
+    elif node is not None and (lack := why_no_groups(node, streams=wanted.policy.streams)):
+        why = lack
     elif wanted.policy.streams and len(wanted.names) > 1:
         why = "`standby: postgres` copies only one volume"
     elif len(wanted.names) > MAX_VOLUMES or len(view.volume_sets) >= MAX_VOLUME_GROUPS:

@@ -6,7 +6,6 @@ from functools import partial
 from attrs import frozen
 
 from meshswarm.control.standby.candidates import takers_of
-from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.model.node import Availability
 from meshswarm.model.standby import (
@@ -28,6 +27,9 @@ CATCH_UP_MS = 60_000
 
 ALONE_MS = {Copying.MIRROR: CATCH_UP_MS, Copying.STREAM: 15_000}
 """How long a group may lack a synchronous copy without an alert. A move takes less."""
+
+AWAY_MS = 300_000
+"""How long a standby that is down still counts as a standby."""
 
 LONG_CATCH_UP_MS = 900_000
 """How long a mirrored copy that was complete may catch up without an alert."""
@@ -54,7 +56,7 @@ def of_copies(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFindin
     sync = (standby for standby in row.standbys if standby.node_id in row.synchronous)
     has_sync = any(standby.state is not CopyState.COPYING for standby in sync)
     is_healing = any(_catches_up(view, row, standby) for standby in row.standbys)
-    if row.copying is Copying.UNCONVERTED or has_sync or is_healing:
+    if has_sync or is_healing:
         yield from found
     else:
         yield _alone(view, row, found, now_ms)
@@ -64,7 +66,7 @@ def _of_each_copy(view: View, row: VolumeGroup, now_ms: int) -> Iterator[GroupFi
     present = 0
     for standby in (standby for standby in row.standbys if standby.node_id in view.nodes):
         node = view.nodes[standby.node_id]
-        present += not is_lost(view, node.id) or now_ms < node.since_ms + PATIENCE_MS
+        present += not is_lost(view, node.id) or now_ms < node.since_ms + AWAY_MS
         yield from _of_copy(view, row, standby, now_ms)
     if present < row.policy.copies:
         has = f"only {present} of {row.policy.copies} standbys" if present else "no standby"
@@ -179,22 +181,6 @@ def _alone(view: View, row: VolumeGroup, found: list[GroupFinding], now_ms: int)
         node=next((finding.node for finding in found if finding.node), ""),
         is_due=now_ms >= alone_ms + ALONE_MS[row.copying] and bool(row.services),
     )
-
-
-def of_snapshot_copies(view: View, row: VolumeGroup) -> Iterator[GroupFinding]:
-    """Yield why the group is copied by snapshots, if its primary's release has the mirror."""
-    nodes = [
-        view.nodes[x] for x in (row.primary, *(x.node_id for x in row.standbys)) if x in view.nodes
-    ]
-    lacks = {x.name: pool.mirror_obstacle for x in nodes if (pool := x.description.volume_pool)}
-    if row.copying is not Copying.UNCONVERTED or lacks.get(name_of(view, row.primary)) is None:
-        return
-    why = "it dates from release 0.6, or from a time when its hosts could not mirror"
-    if name := next((name for name, lack in lacks.items() if lack != ""), None):
-        why = f"{name} cannot mirror, since {lacks[name] or 'it runs an earlier release'}"
-    said = f"{words.short_title(row)} is copied by snapshots"
-    more = ("a takeover loses the last seconds of its writes",)
-    yield GroupFinding(Code.NOT_MIRRORED, row.main_volume, said, why, more=more)
 
 
 def is_away_since(view: View, switch: Switch) -> bool:

@@ -110,9 +110,11 @@ def _without_primary(view: View, row: VolumeGroup) -> Prospect:
             for node_id in whole
             if not is_lost(view, node_id)
         ]
-    if offers and not any(map(row.bears, offers)):
+    # Release 0.6 applied the limit to all its groups, and refusals in its logs quote these words.
+    limit_ms = 1_000 * (row.policy.max_loss_s if row.is_unconverted else row.max_loss_s)
+    if offers and not any(lacks_ms is not None and lacks_ms <= limit_ms for lacks_ms in offers):
         lack = "confirmed commits" if row.policy.streams else "synced writes"
-        lack = "more writes than `max_loss` allows" if row.max_loss_s else lack
+        lack = "more writes than `max_loss` allows" if limit_ms else lack
         return Prospect(f"the copy may lack {lack}", command, "to accept that")
     return Prospect(f"the standby on {_names(view, whole)} takes over")
 

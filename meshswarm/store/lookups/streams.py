@@ -5,8 +5,7 @@ from collections.abc import Iterable
 from meshswarm.model.backup import PLAN, Backup, Part
 from meshswarm.model.node import Node
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import Copying, VolumeGroup
-from meshswarm.store.lookups.mirrors import can_mirror
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.store.view import View
 
 ARCHIVING_MS = 60_000
@@ -23,16 +22,9 @@ def why_no_groups(node: Node, *, streams: bool) -> str:
     pool = node.description.volume_pool
     if pool is None:
         return f"{node.name} has no volume pool, which needs Docker"
-    obstacle = pool.stream_obstacle if streams else pool.lack
-    return obstacle and f"{node.name} has no volume pool: {obstacle}"
-
-
-def can_keep_copy(node: Node, row: VolumeGroup) -> bool:
-    """Return whether the node has the kind of pool that this volume group lies in."""
-    pool = node.description.volume_pool
-    if pool is None or row.copying is Copying.STREAM:
-        return not why_no_groups(node, streams=True)
-    return can_mirror(node) if row.copying is Copying.MIRROR else not pool.obstacle
+    if streams:
+        return pool.stream_obstacle and f"{node.name} has no volume pool: {pool.stream_obstacle}"
+    return pool.lack and f"{node.name} cannot mirror: {pool.lack}"
 
 
 def can_keep(node: Node, specs: Iterable[ServiceSpec]) -> bool:
@@ -42,7 +34,8 @@ def can_keep(node: Node, specs: Iterable[ServiceSpec]) -> bool:
 
 def has_pool(node: Node) -> bool:
     """Return whether the node can keep any kind of volume group."""
-    return node.description.keeps_volume_groups or not why_no_groups(node, streams=True)
+    pool = node.description.volume_pool
+    return pool is not None and not (pool.lack and pool.obstacle and pool.stream_obstacle)
 
 
 def is_archiving(view: View) -> bool:

@@ -17,7 +17,7 @@ from meshswarm.store.commands import PutService, PutStack, RemoveStack
 from meshswarm.store.topics.cluster import SetDefaults
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_joins import World
-from tests.support.standby_world import MIRRORING, A, B, C, mirroring
+from tests.support.standby_world import A, B, C, unconverted
 
 AUTO = "x-meshswarm: {standby: auto}"
 DB = "image: postgres:17, volumes: ['rows:/var/lib/postgresql/data']"
@@ -69,21 +69,9 @@ def test_services_without_data_still_spread():
     assert 3 == len({on for name, on in shop.running().items() if "proxy" in name})
 
 
-def test_postgres_streams_if_it_is_the_only_data():
-    shop = Shop().up(db=DB, app="image: app", cache=keyed(CACHE, "false"))
-    assert {"db": "postgres", "app": None, "cache": None} == shop.kinds()
-
-
-def test_postgres_is_mirrored_where_the_hosts_can_do_that():
-    shop = Shop(nodes=MIRRORING).up(db=DB)
+def test_postgres_is_mirrored_even_if_it_is_the_only_data():
+    shop = Shop().up(db=DB)
     assert ({"db": "true"}, True) == (shop.kinds(), shop.row.mirror is not None)
-    assert not Shop(nodes=MIRRORING).up("", db=keyed(DB, "true")).has_told("standby: postgres")
-
-
-def test_postgres_streams_if_it_could_get_snapshots_and_then_keeps_its_stream():
-    shop = Shop(nodes=(*MIRRORING[:2], mirroring(C, 3, "the kernel lacks XFS"))).up(db=DB)
-    describe(shop, C, volume_pool=PoolFacts(mirror_obstacle=""))
-    assert {"db": "postgres"} == shop.up(db=DB).kinds()
 
 
 def test_a_limit_that_release_0_6_has_stored_is_no_change():
@@ -93,20 +81,17 @@ def test_a_limit_that_release_0_6_has_stored_is_no_change():
     old = evolve(web, standby=evolve(web.standby, allows_loss=False))
     shop = Shop()
     shop.do(PutStack(spec=evolve(stack, services=(old,))))
+    shop.view = unconverted(shop.view)
     services = shop.view.services
     assert services == shop.up("", web=limited).view.services
 
 
 def test_a_written_limit_is_a_change_of_a_mirrored_group_even_at_one_minute():
-    shop = Shop(nodes=MIRRORING).up("", web=keyed(WEB, "true"))
+    shop = Shop().up("", web=keyed(WEB, "true"))
     before = shop.view.service_named("shop_web").spec
     shop.up("", web=keyed(WEB, "true, max_loss: 1m"))
     (change,) = changes_of(before, shop.view.service_named("shop_web").spec, {})
     assert ("max_loss added", 60) == (str(change), shop.row.max_loss_s)
-
-
-def test_postgres_that_cannot_stream_gets_snapshots():
-    assert {"db": "true"} == Shop().up(db=f"{DB}, command: -c fsync=off").kinds()
 
 
 def test_a_key_on_a_service_overrides_the_line():
@@ -116,7 +101,7 @@ def test_a_key_on_a_service_overrides_the_line():
 
 
 def test_a_later_release_never_changes_the_kind():
-    streaming = Shop().up(db=DB).up(db=DB, web=WEB)
+    streaming = Shop().up(db=keyed(DB, "postgres")).up(db=DB, web=WEB)
     assert {"db": "postgres", "web": "true"} == streaming.kinds()
     assert {"db": "true"} == Shop().up(db=DB, web=WEB).up(db=DB).kinds()
     streaming.up(db=keyed(DB, "true"), web=WEB)
@@ -245,9 +230,9 @@ def test_the_default_refuses_no_first_deploy():
     assert ({("shop_rows",)}, 2) == (shop.groups(), len(shop.running()))
     bare = new_cluster()
     for node in (A, B, C):
-        describe(bare, node, volume_pool=PoolFacts(obstacle="no btrfs"))
+        describe(bare, node, volume_pool=PoolFacts(mirror_obstacle="no XFS"))
     bare.up("", web=WEB, cache=CACHE)
-    assert (set(), 2, True) == (bare.groups(), len(bare.running()), bare.has_told("no btrfs"))
+    assert (set(), 2, True) == (bare.groups(), len(bare.running()), bare.has_told("no XFS"))
 
 
 def without_engines(shop):

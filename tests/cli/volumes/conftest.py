@@ -11,22 +11,9 @@ def cluster(tmp_path, capsys):
 
 
 @pytest.fixture
-def mirrored(cluster):
+def guarded(cluster):
     """The service `t_db` runs on n1, and n2 has a mirrored copy of its volume in sync."""
-    cluster.let_mirror()
     assert 0 == cluster.deploy(db=DB), cluster.err
     cluster.settle()
     assert ("n1", ("idn2",)) == (cluster.primary, cluster.group.mirror.synchronous)
-    return cluster
-
-
-@pytest.fixture
-def guarded(cluster):
-    """The service `t_db` runs on n1, and n2 has a whole copy of its volume."""
-    assert 0 == cluster.deploy(db=DB), cluster.err
-    cluster.settle()
-    assert ("n1", ["idn2"]) == (
-        cluster.primary,
-        [standby.node_id for standby in cluster.group.standbys],
-    )
     return cluster

@@ -20,7 +20,7 @@ from meshswarm.model.kept_logs import LIST_KEPT
 from meshswarm.model.node import NodeRole
 from meshswarm.model.registry import PrefetchReport
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import CopyState, PoolFacts, snapshot_name
+from meshswarm.model.standby import CopyState, snapshot_name
 from meshswarm.model.task import DesiredState, TaskState, TaskStatus
 from meshswarm.network.trial import ROUND_TRIPS
 from meshswarm.store.apply import apply_command
@@ -43,7 +43,7 @@ class Cluster(FakeClient):
         super().__init__(evolve(cluster_of("n1", "n2", "n3"), clock_ms=SINCE_MS))
         self.folder, self.capsys, self.links, self.on_change = folder, capsys, [self], self._second
         self.down, self.hanging, self.retained_data = set(), set(), {}
-        self.copy_state, self.age_ms, self.takes_snapshots = CopyState.WHOLE, 0, True
+        self.copy_state, self.takes_snapshots = CopyState.WHOLE, True
         self.lagging = set()
         """The nodes whose mirrored copies do not get in sync."""
         self.round_trip_ms = 0.2
@@ -52,15 +52,10 @@ class Cluster(FakeClient):
         self.sights = {}
         """What each node's engine has besides tasks."""
         self.out = self.err = ""
-        for name in ("n1", "n2", "n3"):
-            self.describe(name, runtimes=tuple(RuntimeKind), volume_pool=PoolFacts())
-
-    def let_mirror(self):
-        """Give all hosts what the mirror needs."""
         for number, node in enumerate(self.view.sorted_nodes(), 1):
-            self.view = evolve(
-                self.view, nodes=self.view.nodes.set(node.id, mirroring(node, number))
-            )
+            nodes = self.view.nodes.set(node.id, mirroring(node, number))
+            self.view = evolve(self.view, nodes=nodes)
+            self.describe(node.name, runtimes=tuple(RuntimeKind))
 
     def describe(self, name, **facts):
         node = self.view.find_node(name)
@@ -164,7 +159,7 @@ class Cluster(FakeClient):
             snapshot.name for snapshot in row.kept if snapshot.is_taken or self.takes_snapshots
         )
         yield ReportPrimary(node_id=row.primary, kept=kept, **facts)
-        copy = {"state": self.copy_state, "age_ms": self.age_ms, "silent_ms": 60_000}
+        copy = {"state": self.copy_state, "silent_ms": 60_000}
         if self.copy_state is CopyState.COPYING:
             facts["snapshot"] = ""
         yield from (
@@ -186,7 +181,7 @@ class _Agent:
         if method == LOOK:
             return Reply(None, (codec.encode(self.cluster.sights.get(self.name, Sight())),))
         if method == messages.STATUS:
-            status = codec.unstructure(messages.CopyStatus(lag_ms=1_500))
+            status = codec.unstructure(messages.CopyStatus())
             return Reply(dict.fromkeys(self.cluster.view.volume_sets, status))
         if method == messages.REMOVE_RETAINED:
             del self.cluster.retained_data[self.name]

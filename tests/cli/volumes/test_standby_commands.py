@@ -14,24 +14,27 @@ from meshswarm.model.standby import CopyState, PoolFacts, TakeoverKind
 from meshswarm.model.standby_messages import RetainedData
 from meshswarm.store.topics.standby import CancelTakeover
 from tests.cli.volumes.standby_cluster import DB
+from tests.support.standby_world import unconverted
 
 CONFLICT = 6
 
 
-def lose_primary_beyond_max_loss(cluster):
-    cluster.age_ms, cluster.down = 600_000, {"n1"}
+def lose_primary_without_a_copy_in_sync(cluster):
+    cluster.lagging = {"n2"}
+    cluster.settle(2)
+    cluster.down = {"n1"}
     cluster.settle()
     assert "n1" == cluster.primary
 
 
-def test_the_list_has_the_lag_of_each_copy_and_does_not_wait_for_a_node(guarded, monkeypatch):
+def test_the_list_has_the_state_of_each_copy_and_does_not_wait_for_a_node(guarded, monkeypatch):
     assert 0 == guarded.run("volume ls")
-    assert "standby on n2 in sync, lag 1.5 s" in guarded.out
+    assert "standby on n2 in sync" in guarded.out
     monkeypatch.setattr(takeovers, "ANSWER_S", 0)
     monkeypatch.setattr("meshswarm.actions.volumes.survey.ANSWER_S", 0)
     guarded.hanging = {"n2"}
     ((copy,),) = [row["standbys"] for row in guarded.rows("volume ls --size-timeout 0")]
-    assert ("n2", "whole", None) == (copy["node"], copy["state"], copy["lag_ms"])
+    assert ("n2", "whole", 0) == (copy["node"], copy["state"], copy["lag_ms"])
 
 
 def test_data_in_the_pool_is_not_missing_when_the_engine_lacks_its_volume(guarded):
@@ -41,7 +44,7 @@ def test_data_in_the_pool_is_not_missing_when_the_engine_lacks_its_volume(guarde
 
 
 def test_the_list_says_that_a_takeover_waits_for_the_user(guarded):
-    lose_primary_beyond_max_loss(guarded)
+    lose_primary_without_a_copy_in_sync(guarded)
     assert 0 == guarded.run("volume ls")
     assert "takeover waits" in guarded.out
     assert "meshswarm volume takeover t_data" in guarded.out
@@ -69,9 +72,9 @@ def test_a_volume_group_moves_to_its_standby_or_to_another_node(guarded, target)
 
 
 def test_a_move_can_be_refused_cancelled_or_fail(guarded):
-    guarded.describe("n3", volume_pool=PoolFacts(obstacle="install btrfs-progs"))
+    guarded.describe("n3", volume_pool=PoolFacts(mirror_obstacle="install xfsprogs"))
     assert CONFLICT == guarded.run("volume move t_data --to n3")
-    assert "install btrfs-progs" in guarded.err
+    assert "install xfsprogs" in guarded.err
     assert "moving" == guarded.rows("volume move t_data --to n2 --detach")[0]["effect"]
     assert [("t_data", "n2")] == [(row["name"], row["to"]) for row in guarded.rows("volume moves")]
     assert "cancelled" == guarded.rows("volume move t_data --cancel")[0]["effect"]
@@ -82,12 +85,22 @@ def test_a_move_can_be_refused_cancelled_or_fail(guarded):
     assert "t_data stays as it is on n1: n2 went down" in guarded.err
 
 
+def test_an_unconverted_group_is_listed_and_does_not_move(guarded):
+    guarded.view = unconverted(guarded.view)
+    assert 0 == guarded.run("volume ls")
+    assert "not converted; standby on n2 outdated" in " ".join(guarded.out.split())
+    for line in ("volume move t_data --to n2", "node drain n1"):
+        assert 0 != guarded.run(line)
+        assert "meshswarm cluster upgrade --volumes" in guarded.err
+    assert 0 == guarded.group.takeovers
+
+
 def test_a_takeover_says_what_is_lost_and_asks(guarded, monkeypatch):
     assert CONFLICT == guarded.run("volume takeover t_data --yes")
     assert "volume move t_data --to NODE" in guarded.err
-    lose_primary_beyond_max_loss(guarded)
+    lose_primary_without_a_copy_in_sync(guarded)
     assert 0 != guarded.run("volume takeover t_data")
-    assert "the copy of t_data on n2 may lack at most 9 min" in guarded.err
+    assert "the copy of t_data on n2 may lack at most " in guarded.err
     for answer, code, primary in (("n\n", 1, "n1"), ("y\n", 0, "n2")):
         terminal = io.StringIO(answer)
         terminal.isatty = lambda: True
@@ -96,7 +109,7 @@ def test_a_takeover_says_what_is_lost_and_asks(guarded, monkeypatch):
 
 
 def test_the_dashboard_lets_the_standby_take_over(guarded):
-    lose_primary_beyond_max_loss(guarded)
+    lose_primary_without_a_copy_in_sync(guarded)
     asyncio.run(take_over(guarded, "t_data"))
     guarded.settle()
     assert "n2" == guarded.primary
@@ -165,7 +178,7 @@ def test_rm_says_that_the_copies_go_too(guarded):
 
 
 def test_forget_gives_a_whole_copy_up_only_with_force(guarded):
-    lose_primary_beyond_max_loss(guarded)
+    lose_primary_without_a_copy_in_sync(guarded)
     assert CONFLICT == guarded.run("volume forget t_data --node n1")
     assert 0 == guarded.run("volume forget t_data --node n1 --force")
     assert "this deletes the copy on n2" in guarded.err
@@ -188,7 +201,7 @@ def test_a_drain_ends_if_no_standby_can_take_over(guarded):
 def test_a_node_with_a_volume_group_or_its_last_copy_is_not_removed(guarded):
     assert 0 == guarded.run("stack rm t")
     assert "standby copy" in capacity.why_node_stays(guarded.view, "idn2")
-    lose_primary_beyond_max_loss(guarded)
+    lose_primary_without_a_copy_in_sync(guarded)
     assert CONFLICT == guarded.run("node rm n1")
     assert "meshswarm volume takeover t_data" in guarded.err
     assert "n2 has the last copy of t_data" in why_node_stays(guarded.view, "idn2")[0]
@@ -201,7 +214,7 @@ def test_a_node_with_a_volume_group_or_its_last_copy_is_not_removed(guarded):
 
 
 def test_why_advises_forgetting_only_without_a_whole_copy(guarded):
-    lose_primary_beyond_max_loss(guarded)
+    lose_primary_without_a_copy_in_sync(guarded)
     guarded.run("why t_db")
     assert "volume takeover t_data" in guarded.out
     assert "volume forget" not in guarded.out

@@ -86,10 +86,10 @@ def test_the_limits_are_refused(cluster, monkeypatch):
 def test_data_must_be_on_one_node_that_has_a_pool(cluster):
     assert 0 == cluster.deploy(db=PLAIN)
     assert "because: the data of db has no standby" in cluster.err
-    cluster.describe("n1", volume_pool=PoolFacts(obstacle="install btrfs-progs"))
+    cluster.describe("n1", volume_pool=PoolFacts(mirror_obstacle="install xfsprogs"))
     assert CONFLICT == cluster.deploy(db=DB)
     assert "t_data on n1 cannot get a standby there" in cluster.err
-    assert "install btrfs-progs" in cluster.err
+    assert "install xfsprogs" in cluster.err
     old = HeldVolumes(service="t_old", slot="1", node_id="idn3", names=("t_data",))
     cluster.view = evolve(cluster.view, held_volumes=cluster.view.held_volumes.set(old.key, old))
     assert CONFLICT == cluster.deploy(db=DB)

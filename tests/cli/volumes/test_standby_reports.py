@@ -1,4 +1,4 @@
-"""The commands, the metrics and the dashboard ask the nodes for the lag of their copies."""
+"""The commands, the metrics and the dashboard show the state of the copies."""
 
 import asyncio
 
@@ -6,17 +6,16 @@ from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.api.dashboard.models.service_page import service_page
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.api.dashboard.models.usage import Usage
-from meshswarm.api.metrics.table import OF_MANAGER, Facts, exposition
 from meshswarm.model.standby import PoolFacts
 from meshswarm.store.topics.standby import ReportStartCheck
-from tests.api.test_metrics import parsed
+from tests.api.test_metrics import scraped
 from tests.cli.volumes.standby_cluster import DB
 from tests.support.clusters_shown import LED
 
 
-def test_simulate_says_what_the_present_lag_would_lose(guarded):
+def test_simulate_says_what_a_takeover_would_lose(guarded):
     assert 0 == guarded.run("simulate --kill n1 --for 20s"), guarded.err
-    loss = "t_db: n2 has taken t_data over from n1, with a loss of at most 15 s of writes"
+    loss = "t_db: n2 has taken t_data over from n1, without loss"
     assert f"{loss}; the service is back after about" in " ".join(guarded.out.split())
 
 
@@ -28,24 +27,24 @@ def test_events_of_a_service_include_those_of_its_volume_group(guarded):
 
 
 def test_node_ls_names_a_low_pool(guarded):
-    guarded.describe("n2", volume_pool=PoolFacts(low_space="the pool has only 1 MiB free"))
+    guarded.describe(
+        "n2", volume_pool=PoolFacts(mirror_obstacle="", low_space="the pool has only 1 MiB free")
+    )
     assert 0 == guarded.run("node ls")
     assert "the pool has only 1 MiB free" in " ".join(guarded.out.split())
 
 
-def test_metrics_and_the_dashboard_have_the_lag_of_a_node_that_answers(guarded):
-    def shown(limit_s):
-        view = guarded.view
-        facts = Facts("prod", {}, view, view.clock_ms)
-        facts.copies = asyncio.run(copy_statuses(guarded, view, limit_s))
-        scene = Scene(surveyed(view, view.clock_ms), LED, Usage(copies=facts.copies))
+def test_metrics_and_the_dashboard_say_whether_a_copy_is_in_sync(guarded):
+    def shown():
+        view, copies = guarded.view, asyncio.run(copy_statuses(guarded, guarded.view))
+        scene = Scene(surveyed(view, view.clock_ms), LED, Usage(copies=copies))
         (fact,) = (fact for fact in service_page(scene, "t_db").facts if fact.name == "Standby")
-        lags = parsed(exposition(OF_MANAGER["Lag of standby copies"], facts).decode())
-        return list(lags.values()), fact.values
+        return scraped(view).get("standby_lag_seconds n2 t_data"), fact.values
 
-    assert ([1.5], ["n2 in sync, lag 1.5 s"]) == shown(None)
-    guarded.hanging = {"n2"}
-    assert ([], ["n2 in sync, no answer"]) == shown(0)
+    assert (0, ["n2 in sync"]) == shown()
+    guarded.lagging = {"n2"}
+    guarded.settle(2)
+    assert (None, ["n2 catching up, 0 B received"]) == shown()
 
 
 def test_commands_say_that_no_standby_could_start_the_service(guarded):

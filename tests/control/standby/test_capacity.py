@@ -159,7 +159,7 @@ def test_a_lost_primary_keeps_a_volume_group_that_its_standby_cannot_run():
     assert A.id == world.row.primary
     assert "db is down until you act" in said(world)
     assert LACKS in said(world)
-    assert "then takes over, and loses at most 13 s of writes" in said(world)
+    assert "then takes over, and loses only writes that were not synced" in said(world)
     assert "volume takeover" not in said(world)
     world.revive(A)
     world.wait(10_000)
@@ -430,9 +430,10 @@ def test_ports_rules_and_budgets_close_a_standby_too(own, other):
 
 def test_capacity_is_not_said_to_suffice_for_a_copy_that_is_too_old():
     world = _crowded(B, C)
+    world.withdraw(B)
     world.kill(A)
     world.wait(15_000)
-    world.offer(B, age_ms=600_000)
+    world.offer(B)
     assert "then takes over" not in said(world)
     assert "you must then confirm with `meshswarm volume takeover data`" in said(world)
 

@@ -5,63 +5,22 @@ from attrs import evolve
 
 from meshswarm.cli.cluster import summary as status
 from meshswarm.control.standby.prospects import prospect_of
-from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.standby import CopyState
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.reports.explain.ways_out import outage_of, ways_out
 from meshswarm.store.topics.standby import (
     AcceptLoss,
-    KeepSnapshot,
     MoveVolumeGroup,
-    ReportFenced,
-    RestoreSnapshot,
 )
 from tests.control.standby.test_streams import STREAMS, naming
-from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld, standby_report
+from tests.support.standby_world import WITH_LOSS, A, B, StandbyWorld, standby_report
 
 TAKEOVER = "meshswarm volume takeover data"
-
-
-def after_a_takeover(slow=()):
-    world = StandbyWorld.with_db(TWO_COPIES)
-    world.slow.update(slow)
-    world.kill(A)
-    world.wait(15_000)
-    world.offer(C, 6)
-    world.offer(B, 7)
-    return world, B, C
-
-
-def after_a_move(world=None):
-    world = world or StandbyWorld.with_db()
-    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
-    world.take_last_snapshot()
-    world.offer(B)
-    return world, B, A
-
-
-def after_a_move_of_postgres():
-    world = StandbyWorld.with_db(STREAMS)
-    world.do(naming(world, B))
-    return after_a_move(world)
-
-
-def after_a_return_to_a_snapshot():
-    world = StandbyWorld.with_db()
-    world.do(KeepSnapshot(id=world.row.id))
-    world.do(RestoreSnapshot(id=world.row.id, name=world.row.kept[0].name))
-    return world, A, B
 
 
 def lose(world, node):
     world.kill(node)
     world.wait(15_000)
-
-
-def offer_the_base(world, node):
-    row = world.row
-    fields = {"takeover": row.takeover.number, "snapshot": row.base, "silent_ms": 15_000}
-    world.do(standby_report(row, node.id, CopyState.BEHIND, age_ms=15_000, **fields))
 
 
 def assert_waits_for_consent(world, primary, standby, event):
@@ -77,43 +36,27 @@ def assert_waits_for_consent(world, primary, standby, event):
     assert standby.id == world.row.primary
 
 
-@pytest.mark.parametrize(
-    ("begin", "event"),
-    [
-        (after_a_takeover, "takeover"),
-        (after_a_move, "move"),
-        (after_a_move_of_postgres, "move"),
-        (after_a_return_to_a_snapshot, "restore"),
-    ],
-)
-def test_the_data_with_which_an_epoch_began_waits_for_consent(begin, event):
-    world, primary, standby = begin()
+@pytest.mark.parametrize("policy", [WITH_LOSS, STREAMS])
+def test_the_data_with_which_an_epoch_began_waits_for_consent(policy):
+    world = StandbyWorld.with_db(policy)
+    if policy.streams:
+        world.do(naming(world, B))
+    world.lagging.add(A.id)
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
+    world.take_last_snapshot()
+    world.offer(B)
     world.wait(5_000)
-    lose(world, primary)
-    offer_the_base(world, standby)
-    assert_waits_for_consent(world, primary, standby, event)
+    lose(world, B)
+    fields = {"takeover": world.row.takeovers, "snapshot": world.row.base, "silent_ms": 15_000}
+    world.do(standby_report(world.row, A.id, CopyState.BEHIND, **fields))
+    assert_waits_for_consent(world, B, A, "move")
 
 
-def test_an_unhealthy_primary_keeps_its_group_rather_than_go_back():
-    world, primary, standby = after_a_move()
-    world.make_unhealthy(primary, ConditionKind.BROKEN_POOL)
-    assert world.row.is_seized
-    world.do(ReportFenced(id=world.row.id, node_id=primary.id, takeover=world.row.takeovers))
-    offer_the_base(world, standby)
-    assert (primary.id, None) == (world.row.primary, world.row.takeover)
-
-
-def test_nothing_is_given_up_if_the_new_primary_never_began():
-    world, primary, standby = after_a_takeover(slow=[B.id])
-    world.do(standby_report(world.row, standby.id, CopyState.BEHIND))
-    lose(world, primary)
-    offer_the_base(world, standby)
-    assert standby.id == world.row.primary
-
-
-def after_the_restore_of_a_backup(**changes):
-    world = StandbyWorld.with_db()
-    world.wait(60_000)
+def after_the_restore_of_a_backup(is_withdrawn_first=True, **changes):
+    world = StandbyWorld.with_db(WITH_LOSS)
+    if is_withdrawn_first:
+        world.withdraw(B)
+    world.wait(5_000)
     restore = VolumeTransfer(
         id="t",
         kind=TransferKind.RESTORE,
@@ -125,27 +68,28 @@ def after_the_restore_of_a_backup(**changes):
     )
     transfers = world.view.volume_transfers.set("t", evolve(restore, **changes))
     world.view = evolve(world.view, volume_transfers=transfers)
-    world.wait(20_000)
+    world.wait(5_000)
+    world.withdraw(B, 5_000)
     lose(world, A)
     return world
 
 
 def test_a_copy_from_before_the_restore_of_a_backup_waits_for_consent():
     world = after_the_restore_of_a_backup()
-    world.offer(B, age_ms=21_000)
+    world.offer(B)
     assert_waits_for_consent(world, A, B, "restore")
 
 
 @pytest.mark.parametrize(
-    ("age_ms", "changes"),
+    "changes",
     [
-        (15_000, {}),
-        (21_000, {"names": ("other",)}),
-        (21_000, {"phase": TransferPhase.FAILED}),
-        (21_000, {"kind": TransferKind.BACKUP}),
+        {"is_withdrawn_first": False},
+        {"names": ("other",)},
+        {"phase": TransferPhase.FAILED},
+        {"kind": TransferKind.BACKUP},
     ],
 )
-def test_a_copy_that_undoes_no_restore_takes_over(age_ms, changes):
+def test_a_copy_that_undoes_no_restore_takes_over(changes):
     world = after_the_restore_of_a_backup(**changes)
-    world.offer(B, age_ms=age_ms)
+    world.offer(B)
     assert B.id == world.row.primary

@@ -1,12 +1,10 @@
 """`why`, events, alerts, `doctor` and metrics tell the same story about a volume group."""
 
-import math
-
 import pytest
 from attrs import evolve
 
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
-from meshswarm.control.standby.standbys import PATIENCE_MS, SHORT_PATIENCE_MS
+from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
 from meshswarm.features.alerts.leader import documents
 from meshswarm.model.alert import AlertChange, AlertKind
@@ -16,7 +14,7 @@ from meshswarm.reports.event_history import changes, concerns, past
 from meshswarm.reports.explain import standby
 from meshswarm.reports.explain.standby import LOSS_ALERT_MS, LOSS_TOLD_MS
 from meshswarm.reports.problems.standby import HELP
-from meshswarm.reports.problems.standby_copies import CATCH_UP_MS
+from meshswarm.reports.problems.standby_copies import AWAY_MS, CATCH_UP_MS
 from meshswarm.reports.why import why
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.standby import AcceptLoss, MoveVolumeGroup
@@ -59,10 +57,10 @@ def events(before, world):
     return {e.event: e.message for e in changes(before, world.view) if e.kind == "volume"}
 
 
-def lost(*others):
-    world = StandbyWorld.with_db()
-    for node in (A, *others):
-        world.kill(node)
+def lost(alone_ms=None):
+    world = StandbyWorld.with_db() if alone_ms is None else StandbyWorld.losing_writes(alone_ms)
+    if alone_ms is None:
+        world.kill(A)
     world.wait(15_000)
     return world
 
@@ -79,13 +77,11 @@ def describe(world, node, **facts):
     world.view = evolve(world.view, nodes=world.view.nodes.set(row.id, row))
 
 
-def test_a_whole_copy_is_named_with_its_lag_and_is_no_trouble():
+def test_a_whole_copy_is_named_and_is_no_trouble():
     world = StandbyWorld.with_db()
     assert ("1 of 1 tasks of db run and are healthy", {}) == (said(world), alerts(world))
-    copies = {(world.row.id, B.id): CopyStatus(lag_ms=1_500)}
-    assert [("ok", "data is on a; standby: b in sync, lag 1.5 s", "")] == doctor(
-        world, copies=copies
-    )
+    copies = {(world.row.id, B.id): CopyStatus()}
+    assert [("ok", "data is on a; standby: b in sync", "")] == doctor(world, copies=copies)
     expected = {"standby_info b whole data": 1, "takeover_last_lost_seconds data": None}
     has(scraped(world.view), expected | {"standby_copies_whole data": 1})
 
@@ -98,43 +94,41 @@ def test_why_says_what_a_takeover_waits_for_and_not_the_times_of_stop_after():
     assert "if it stays silent, the standby on b takes over" in said(world)
     world.wait(3_000)
     assert "b takes over once it has offered its copy" in said(world)
-    assert "after about 13 s of silence" in said(world)
+    assert "after about 9 s of silence" in said(world)
     assert not any(word in said(world) for word in ("grace", "forget", "when the node returns"))
     assert (["takeover begun"], {}) == (list(events(before, world)), alerts(world))
 
 
 def test_everybody_tells_the_seconds_that_a_takeover_lost_and_then_falls_silent():
-    world = lost()
+    world = lost(6_000)
     before, loss = world.view, "data lost at most 15 s of writes in a takeover from a to b"
-    world.offer(B, age_ms=2_000)
+    world.offer(B)
     assert f"{loss}; once a works again, it retains those that reached its disk" in said(world)
     assert "with a loss of at most 15 s of writes" in events(before, world)["taken over"]
     (event,) = (event for event in past(world.view) if event.event == "taken over")
     assert concerns(event, world.view.find_service("db"))
     assert loss in alerts(world)["writes_lost"]
-    world.wait(SHORT_PATIENCE_MS)
+    world.wait(PATIENCE_MS)
     assert ["warning", "ok"] == [level for level, _, _ in doctor(world)]
-    has(scraped(world.view), {"takeover_last_lost_seconds data": 14.6, "takeover_running data": 0})
+    has(scraped(world.view), {"takeover_last_lost_seconds data": 14.56, "takeover_running data": 0})
     world.now_ms += LOSS_ALERT_MS
     assert ({}, 1, True) == (alerts(world), len(doctor(world)), loss in said(world))
     world.now_ms += LOSS_TOLD_MS
     assert loss not in said(world)
 
 
-@pytest.mark.parametrize(("age_ms", "words"), [(94_000, "at most 107 s"), (None, "unknown amount")])
-def test_an_old_copy_waits_for_a_person_who_is_not_told_to_give_data_up(age_ms, words):
-    world = lost()
+def test_an_old_copy_waits_for_a_person_who_is_not_told_to_give_data_up():
+    world = lost(98_000)
     before = world.view
-    world.offer(B, age_ms=age_ms)
+    world.offer(B)
     waits = events(before, world)["takeover waits"]
     for text in (said(world), alerts(world)["takeover_waits"], waits):
-        assert words in text
+        assert "at most 107 s" in text
         assert "meshswarm volume takeover data" in text
         assert "forget" not in text
     assert ("error", "meshswarm volume takeover data") == doctor(world)[0][::2]
     world.do(AcceptLoss(id=world.row.id, takeover=1))
     assert ["writes_lost"] == list(alerts(world))
-    assert (age_ms is None) == math.isnan(scraped(world.view)["takeover_last_lost_seconds data"])
 
 
 def test_a_takeover_whose_copy_is_down_too_waits():
@@ -153,12 +147,12 @@ def test_a_primary_that_returns_cancels_the_takeover():
     assert {"takeover cancelled": "data stays on a"} == events(before, world)
 
 
-def test_a_reboot_is_no_missing_standby_but_a_long_absence_is():
+def test_a_standby_that_stays_down_is_an_alert_until_it_is_back():
     world = pair()
     world.kill(B)
-    world.wait(PATIENCE_MS - 1_000)
+    world.wait(CATCH_UP_MS - 1_000)
     assert ({}, True) == (alerts(world), "the standby of data on b is down" in said(world))
-    world.wait(10_000)
+    world.wait(AWAY_MS)
     assert "data has no standby" in alerts(world)["standby_missing"]
     world.revive(B)
     world.wait(1_000)
@@ -170,27 +164,16 @@ def test_a_first_copy_is_an_alert_only_from_an_obstacle_until_it_is_whole():
     world.slow.add(B.id)
     world.deploy(stateful("db", "data"))
     world.now_ms += 3_600_000
-    assert ({}, True) == (alerts(world), "cannot take over yet" in said(world))
+    assert ({}, True) == (alerts(world), "is catching up" in said(world))
     before = world.view
     world.do(standby_report(world.row, B.id, CopyState.COPYING, obstacle="the pool is full"))
     stuck = "the copy of data on b is stuck: the pool is full"
-    assert ({"standby_behind": stuck}, [stuck]) == (
-        alerts(world),
-        [*events(before, world).values()],
-    )
+    assert stuck in alerts(world)["standby_missing"]
+    assert [stuck] == [*events(before, world).values()]
     world.do(standby_report(world.row, B.id, CopyState.COPYING))
-    assert ["standby_behind"] == list(alerts(world))
+    assert ["standby_missing"] == list(alerts(world))
     world.do(standby_report(world.row, B.id))
     assert ({}, ["copy whole"]) == (alerts(world), list(events(before, world)))
-
-
-def test_a_copy_may_be_behind_for_a_minute():
-    world = pair()
-    before = world.view
-    world.do(standby_report(world.row, B.id, CopyState.BEHIND))
-    assert ({}, ["copy behind"]) == (alerts(world), list(events(before, world)))
-    world.now_ms += CATCH_UP_MS
-    assert {"standby_behind": "the copy of data on b is behind"} == alerts(world)
 
 
 def test_a_move_says_its_steps_and_its_failure():
@@ -211,9 +194,9 @@ def test_a_move_says_its_steps_and_its_failure():
 
 
 def test_volumes_that_cannot_form_a_volume_group_lack_their_standby():
-    world = StandbyWorld(pooled("a", "the kernel has no btrfs"))
+    world = StandbyWorld(pooled("a", "the kernel lacks XFS"))
     world.deploy(stateful("db", "data"))
-    text = "data cannot get a standby: a has no volume pool (the kernel has no btrfs)"
+    text = "data cannot get a standby: a cannot mirror: the kernel lacks XFS"
     assert text in said(world)
     assert text in alerts(world)["standby_missing"]
     assert [("warning", text, HELP)] == doctor(world)
@@ -222,7 +205,11 @@ def test_volumes_that_cannot_form_a_volume_group_lack_their_standby():
 def test_an_obstacle_and_a_low_pool_are_alerts():
     world = pair()
     world.do(primary_report(world.row, obstacle="data is gone"))
-    describe(world, B, volume_pool=PoolFacts(low_space="the volume pool has only 1 MiB free"))
+    describe(
+        world,
+        B,
+        volume_pool=PoolFacts(mirror_obstacle="", low_space="the volume pool has only 1 MiB free"),
+    )
     assert 2 == len(alert_changes(world.view, world.now_ms)[0].put)
     assert ["error", "warning"] == [level for level, _, _ in doctor(world)]
     assert "a cannot set up or copy data: data is gone" in said(world)
@@ -230,8 +217,8 @@ def test_an_obstacle_and_a_low_pool_are_alerts():
 
 
 def test_an_alert_about_lost_writes_names_one_command():
-    world = lost()
-    world.offer(B, age_ms=2_000)
+    world = lost(6_000)
+    world.offer(B)
     (alert,) = (
         alert for alert in firing(world.view, world.now_ms) if "lost at most" in alert.message
     )
@@ -246,7 +233,7 @@ def test_each_kind_of_alert_has_its_words():
 @pytest.mark.parametrize("lost_ms", [0, 2_000])
 def test_the_alert_of_a_lost_node_names_a_takeover_without_loss(lost_ms):
     world = lost()
-    world.offer(B, age_ms=2_000)
+    world.offer(B)
     row = evolve(world.row, last_switch=evolve(world.row.last_switch, lost_ms=lost_ms))
     view = evolve(world.view, volume_sets=world.view.volume_sets.set(row.id, row))
     (alert,) = (alert for alert in firing(view, world.now_ms) if alert.kind is AlertKind.NODE_LOST)

@@ -15,26 +15,19 @@ from meshswarm.store.topics.standby import (
 )
 from tests.support.deciding import decided
 from tests.support.standby_world import (
-    MIRRORING,
     ONE_COPY,
     TWO_COPIES,
+    WITH_LOSS,
+    A,
+    B,
+    C,
     StandbyWorld,
     standby_report,
 )
 
-A, B, C = MIRRORING
-
-WITH_LOSS = StandbyPolicy(allows_loss=True)
-
 
 def mirrored(policy=ONE_COPY):
-    return StandbyWorld.with_db(policy, MIRRORING[: 1 + policy.copies])
-
-
-def withdraw(world, node):
-    world.lagging.add(node.id)
-    world.work()
-    assert node.id not in world.row.synchronous
+    return StandbyWorld.with_db(policy, (A, B, C)[: 1 + policy.copies])
 
 
 def lose(world, node):
@@ -54,7 +47,7 @@ def report(world, *nodes, rounds_ago=0, by=A):
 
 def test_only_the_primarys_report_of_the_present_round_names_a_standby():
     world = mirrored()
-    withdraw(world, B)
+    world.withdraw(B)
     assert CopyState.BEHIND is world.row.standby(B.id).state
     assert report(world, B, rounds_ago=1).error
     assert report(world, B, by=B).error
@@ -65,7 +58,7 @@ def test_only_the_primarys_report_of_the_present_round_names_a_standby():
 def test_a_report_that_changes_nothing_still_ends_its_round():
     """The primary may then stop waiting for a standby that an earlier report tried to name."""
     world = mirrored()
-    withdraw(world, B)
+    world.withdraw(B)
     assert not report(world).error
     assert report(world, B, rounds_ago=1).error
 
@@ -105,7 +98,7 @@ def test_only_a_new_leader_waits_for_an_election_beyond_the_lease(silent_ms, lea
 
 def test_a_withdrawn_standby_needs_a_person_however_little_it_lacks():
     world = mirrored()
-    withdraw(world, B)
+    world.withdraw(B)
     lose(world, A)
     world.offer(B)
     world.wait(600_000)
@@ -121,7 +114,7 @@ def test_a_withdrawn_standby_needs_a_person_however_little_it_lacks():
 @pytest.mark.parametrize(("alone_ms", "primary"), [(20_000, B), (70_000, A)])
 def test_a_written_max_loss_counts_from_the_withdrawal(alone_ms, primary):
     world = mirrored(WITH_LOSS)
-    withdraw(world, B)
+    world.withdraw(B)
     world.wait(alone_ms)
     lose(world, A)
     world.offer(B)
@@ -130,7 +123,7 @@ def test_a_written_max_loss_counts_from_the_withdrawal(alone_ms, primary):
 
 def test_a_withdrawn_standby_waits_for_the_offer_of_the_synchronous_one():
     world = mirrored(StandbyPolicy(copies=2, allows_loss=True))
-    withdraw(world, B)
+    world.withdraw(B)
     lose(world, A)
     world.offer(B)
     assert A.id == world.row.primary
@@ -167,7 +160,7 @@ def test_a_copy_of_a_group_without_a_service_is_not_known_to_have_all_writes():
 def test_a_move_does_not_end_while_its_target_is_withdrawn():
     world = mirrored()
     world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
-    withdraw(world, B)
+    world.withdraw(B)
     world.take_last_snapshot()
     assert not roles_of(world.row).is_taking_over
     world.lagging.clear()
@@ -191,13 +184,13 @@ def test_a_synchronous_standby_replaces_a_failed_disk_although_it_has_lost_its_l
 
 def test_a_failed_disk_is_not_replaced_by_a_withdrawn_standby():
     world = mirrored()
-    withdraw(world, B)
+    world.withdraw(B)
     world.make_unhealthy(A, ConditionKind.BROKEN_POOL)
     assert world.row.takeover is None
 
 
-@pytest.mark.parametrize("kind", [ConditionKind.OVERLAY, ConditionKind.LINK])
-def test_a_primary_whose_tasks_wait_for_its_link_is_not_asked_to_hand_over(kind):
+@pytest.mark.parametrize("kind", [ConditionKind.OVERLAY, ConditionKind.LINK, ConditionKind.POOL])
+def test_a_primary_whose_tasks_wait_for_its_link_or_pool_is_not_asked_to_hand_over(kind):
     world = mirrored()
     world.make_unhealthy(A, kind)
     world.wait(1_000)

@@ -14,7 +14,7 @@ from meshswarm.store.commands import ReportTasks, TaskReport, UpdateNode
 from meshswarm.store.lookups.standby import why_cannot_start
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.standby import MoveVolumeGroup, ReportFenced, ReportSync
-from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld, primary_report
+from tests.support.standby_world import A, B, C, StandbyWorld, primary_report
 
 DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
 STREAMS = StandbyPolicy(streams=True)
@@ -111,14 +111,15 @@ def test_a_late_report_ends_a_move_that_has_begun():
     assert (f"b {CAUSE}", {"db.1": "a"}) == (world.row.failure, world.running())
 
 
-@pytest.mark.parametrize(("age_ms", "candidate"), [(2_000, C), (100_000, B)])
-def test_a_takeover_prefers_a_copy_that_can_start_within_max_loss(age_ms, candidate):
-    world = StandbyWorld.with_db(TWO_COPIES)
+@pytest.mark.parametrize(("alone_ms", "candidate"), [(2_000, C), (100_000, B)])
+def test_a_takeover_prefers_a_copy_that_can_start_within_max_loss(alone_ms, candidate):
+    world = StandbyWorld.with_db(StandbyPolicy(copies=2, allows_loss=True))
     world.check(B)
+    world.withdraw(C, alone_ms)
     world.kill(A)
     world.wait(15_000)
-    world.offer(B, 8)
-    world.offer(C, 7, age_ms)
+    world.offer(C)
+    world.offer(B)
     assert candidate.id == world.row.primary
 
 

@@ -1,6 +1,7 @@
 """When a standby takes a volume group over, and when it must not."""
 
 import pytest
+from attrs import evolve
 
 from meshswarm.cluster.members.recovery import leaving_out
 from meshswarm.control.nodes.kept_tasks import awaited_tasks
@@ -9,7 +10,7 @@ from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.takeovers import OFFERS_MS, STALL_MS, patience_ms
 from meshswarm.model.node import Availability
 from meshswarm.model.node_condition import ConditionKind
-from meshswarm.model.standby import LEASE_S, TakeoverKind
+from meshswarm.model.standby import SHORT_LEASE_S, TakeoverKind
 from meshswarm.store.commands import Command, RegisterNode, UpdateNode
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from meshswarm.store.topics.standby import (
@@ -17,10 +18,15 @@ from meshswarm.store.topics.standby import (
     KeepSnapshot,
     MoveVolumeGroup,
     RestoreSnapshot,
-    SwitchPrimary,
 )
-from tests.support.deciding import decided
-from tests.support.standby_world import TWO_COPIES, A, B, C, StandbyWorld, symptoms_report
+from tests.support.standby_world import (
+    WITH_LOSS,
+    A,
+    B,
+    C,
+    StandbyWorld,
+    symptoms_report,
+)
 
 DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
 
@@ -28,6 +34,12 @@ DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)
 def _lose_primary(world: StandbyWorld, silent_ms: int = 15_000) -> StandbyWorld:
     world.kill(A)
     world.wait(silent_ms)
+    return world
+
+
+def _with_c_withdrawn() -> StandbyWorld:
+    world = StandbyWorld.with_db(evolve(WITH_LOSS, copies=2))
+    world.withdraw(C)
     return world
 
 
@@ -41,14 +53,12 @@ def _lost_ms(world: StandbyWorld) -> int | None:
 
 def test_a_lost_primary_is_replaced_only_after_its_lease() -> None:
     world = _lose_primary(StandbyWorld.with_db(), 5_000)
-    world.offer(B, age_ms=2_000)
-    waits_ms = patience_ms(world.view, world.row, world.policy)
-    assert 1_000 * LEASE_S < waits_ms < 15_000
-    world.wait(waits_ms - 5_001)
+    world.offer(B)
+    world.wait(round(1_000 * SHORT_LEASE_S) - 5_000)
     assert A.id == world.row.primary
-    world.wait(1)
+    world.wait(patience_ms(world.view, world.row, world.policy) - round(1_000 * SHORT_LEASE_S))
     assert (B.id, 2, "1-7-0") == (world.row.primary, world.row.epoch, world.row.base)
-    assert ({"db.1": "b"}, "c", 14_600) == (world.running(), world.standbys(), _lost_ms(world))
+    assert ({"db.1": "b"}, "c", 0) == (world.running(), world.standbys(), _lost_ms(world))
 
 
 def test_without_an_offer_the_task_stays_with_its_node() -> None:
@@ -85,19 +95,9 @@ def test_a_manager_that_has_rejoined_is_replaced_as_usual():
     assert B.id == world.row.primary
 
 
-@pytest.mark.parametrize("age_ms", [60_000, None])
-def test_a_loss_that_is_too_great_or_unknown_waits_for_a_user(age_ms: int | None) -> None:
-    world = _lose_primary(StandbyWorld.with_db())
-    world.offer(B, age_ms=age_ms)
-    world.wait(600_000)
-    assert A.id == world.row.primary
-    world.do(AcceptLoss(id=world.row.id, takeover=1))
-    assert ({"db.1": "b"}, age_ms and 72_600) == (world.running(), _lost_ms(world))
-
-
 @pytest.mark.parametrize("is_accepted", [False, True])
 def test_the_newest_copy_wins_even_if_its_offer_comes_last(is_accepted: bool) -> None:
-    world = _lose_primary(StandbyWorld.with_db(TWO_COPIES))
+    world = _lose_primary(_with_c_withdrawn())
     if is_accepted:
         world.do(AcceptLoss(id=world.row.id, takeover=1))
     world.offer(C, 7)
@@ -107,7 +107,7 @@ def test_the_newest_copy_wins_even_if_its_offer_comes_last(is_accepted: bool) ->
 
 
 def test_an_accepted_takeover_does_not_wait_for_ever_for_another_offer() -> None:
-    world = _lose_primary(StandbyWorld.with_db(TWO_COPIES))
+    world = _lose_primary(_with_c_withdrawn())
     world.offer(C)
     world.do(AcceptLoss(id=world.row.id, takeover=1))
     world.wait(OFFERS_MS)
@@ -115,7 +115,7 @@ def test_an_accepted_takeover_does_not_wait_for_ever_for_another_offer() -> None
 
 
 def test_a_standby_that_is_down_is_not_awaited() -> None:
-    world = _lose_primary(StandbyWorld.with_db(TWO_COPIES))
+    world = _lose_primary(_with_c_withdrawn())
     world.offer(C)
     world.kill(B)
     world.wait(5_000)
@@ -123,7 +123,7 @@ def test_a_standby_that_is_down_is_not_awaited() -> None:
 
 
 def test_a_primary_that_returns_in_time_keeps_its_volume_group_and_its_task() -> None:
-    world = _lose_primary(StandbyWorld.with_db(), 8_000)
+    world = _lose_primary(StandbyWorld.with_db(), 5_500)
     world.offer(B)
     world.revive(A)
     world.wait(60_000)
@@ -135,7 +135,7 @@ def test_a_primary_that_returns_in_time_keeps_its_volume_group_and_its_task() ->
     assert ({"db.1": "a"}, 1) == (world.running(), len(world.view.tasks))
 
 
-def test_a_primary_that_returns_too_late_retains_its_data() -> None:
+def test_a_primary_that_returns_too_late_gets_no_task() -> None:
     world = _lose_primary(StandbyWorld.with_db())
     world.offer(B)
     world.revive(A)
@@ -143,25 +143,12 @@ def test_a_primary_that_returns_too_late_retains_its_data() -> None:
     assert ({"db.1": "b"}, 0) == (world.running(), world.row.spare_epoch)
 
 
-def test_a_new_leader_waits_for_a_whole_lease_of_its_own() -> None:
-    world = _lose_primary(StandbyWorld.with_db(), 5_000)
-    world.offer(B)
-
-    def switches(leading_ms: int) -> bool:
-        decision = decided(
-            world.view, now_ms=world.now_ms, silent={"a": 60_000}, leading_ms=leading_ms
-        )
-        return any(isinstance(command, SwitchPrimary) for command in decision.commands)
-
-    assert (False, True) == (switches(10_000), switches(15_000))
-
-
 def test_the_time_for_an_announced_restart_is_awaited_and_counts_as_lost() -> None:
     """The node has ended, but its tasks have answered clients for all that time."""
-    world = StandbyWorld.with_db()
+    world = StandbyWorld.with_db(WITH_LOSS)
+    world.withdraw(B, 2_000)
     world.propose(AnnounceRestart(node_id=A.id, incarnation=1, restart_ms=30_000))
-    _lose_primary(world, 35_000).offer(B, age_ms=2_000)
-    world.wait(5_000)
+    _lose_primary(world, 35_000).offer(B)
     assert A.id == world.row.primary
     world.wait(5_000)
     assert (B.id, 43_000) == (world.row.primary, _lost_ms(world))

@@ -5,7 +5,7 @@ from attrs import evolve
 
 from meshswarm.features.standby.decide import needs_takeover
 from meshswarm.formats.text_codes import DATA_GONE
-from meshswarm.model.node_condition import ConditionKind
+from meshswarm.model.node_condition import ConditionKind, NodeCondition, Symptoms
 from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.task import TaskState
 from meshswarm.reports.explain.standby import return_in_words
@@ -26,6 +26,7 @@ from meshswarm.store.topics.standby import (
 from meshswarm.store.view import View
 from tests.support.doctor_checks import check_services
 from tests.support.standby_world import (
+    WITH_LOSS,
     A,
     B,
     C,
@@ -34,6 +35,7 @@ from tests.support.standby_world import (
     primary_report,
     standby_report,
     stateful,
+    symptoms_report,
 )
 
 COPIED_MS = 1_700_000_000_000
@@ -61,7 +63,7 @@ def crash(world, times):
         world.work()
 
 
-@pytest.mark.parametrize("kind", sorted({*ConditionKind} - {ConditionKind.BROKEN_POOL}, key=str))
+@pytest.mark.parametrize("kind", [ConditionKind.ENGINE, ConditionKind.DISK, ConditionKind.STOPPING])
 def test_an_unhealthy_primary_hands_over_and_a_third_node_gets_the_copy(kind):
     world = StandbyWorld.with_db()
     world.make_unhealthy(A, kind)
@@ -90,42 +92,9 @@ def test_a_volume_group_is_seized_only_after_its_primary_has_reported_the_fence(
     assert (A.id, None) == (world.row.primary, world.row.standbys[0].offer)
 
     fence(world)
-    world.offer(B, age_ms=2_000)
+    world.offer(B)
 
-    assert ({"db.1": "b"}, 3_000) == (world.running(), world.row.last_switch.lost_ms)
-
-
-@pytest.mark.parametrize(
-    ("kind", "state", "obstacle", "is_seized"),
-    [
-        (ConditionKind.POOL, CopyState.WHOLE, "send ioctl failed", True),
-        (ConditionKind.DISK, CopyState.WHOLE, "send ioctl failed", True),
-        (ConditionKind.POOL, CopyState.BEHIND, "", True),
-        (ConditionKind.POOL, CopyState.WHOLE, "", False),
-        (ConditionKind.DISK, CopyState.BEHIND, "", False),
-        (ConditionKind.LINK, CopyState.WHOLE, "no data arrived", False),
-    ],
-)
-def test_a_primary_that_cannot_send_its_last_snapshot_is_seized_before_the_copy_is_too_old(
-    kind, state, obstacle, is_seized
-):
-    world = StandbyWorld.with_db()
-    world.make_unhealthy(A, kind)
-    world.take_last_snapshot()
-    world.do(standby_report(world.row, B.id, state, obstacle=obstacle))
-    world.wait(26_000 if is_seized else 100_000)
-    assert is_seized is world.row.is_seized
-
-
-@pytest.mark.parametrize("later", [ConditionKind.POOL, ConditionKind.BROKEN_POOL])
-def test_a_long_grace_period_does_not_let_the_copy_grow_too_old(later):
-    world, spec = StandbyWorld(), stateful("db", "data")
-    world.deploy(evolve(spec, task=evolve(spec.task, stop_grace_period_s=120)))
-    world.make_unhealthy(A, ConditionKind.POOL)
-    world.make_unhealthy(A, later)
-    world.do(standby_report(world.row, B.id, CopyState.BEHIND))
-    world.wait(16_000)
-    assert world.row.is_seized
+    assert ({"db.1": "b"}, 0) == (world.running(), world.row.last_switch.lost_ms)
 
 
 def test_an_owner_that_sends_no_last_snapshot_is_seized_and_keeps_the_volume_group_if_it_recovers():
@@ -141,16 +110,15 @@ def test_an_owner_that_sends_no_last_snapshot_is_seized_and_keeps_the_volume_gro
 
 def test_only_a_user_takes_an_old_copy_from_an_unhealthy_primary():
     world = StandbyWorld.with_db()
+    world.withdraw(B)
     assert world.propose(SeizeVolumeGroup(id=world.row.id, epoch=1)).error is not None
     world.make_unhealthy(A, ConditionKind.BROKEN_POOL)
-    fence(world)
-    world.offer(B, age_ms=90_000)
     assert (A.id, None) == (world.row.primary, world.row.takeover)
     assert any(line.endswith("meshswarm volume takeover data") for line in summary(world))
 
     world.do(SeizeVolumeGroup(id=world.row.id, epoch=1))
     fence(world)
-    world.offer(B, age_ms=90_000)
+    world.offer(B)
 
     assert {"db.1": "b"} == world.running()
 
@@ -206,12 +174,10 @@ def test_a_stuck_copy_moves():
 
 
 def after_a_power_cut():
-    """Return a world in which b has taken over, with a copy that was 2 s old."""
-    world = StandbyWorld.with_db()
-    world.kill(A)
+    """Return a world in which b has taken over, with a copy that was not in sync."""
+    world = StandbyWorld.losing_writes()
     world.wait(20_000)
-    offer = {"snapshot": f"1-7-{COPIED_MS}", "age_ms": 22_000, "silent_ms": 20_000}
-    world.do(standby_report(world.row, B.id, takeover=1, **offer))
+    world.offer(B)
     return world
 
 
@@ -237,8 +203,9 @@ def test_the_loss_outlasts_the_return_and_a_move():
 
 
 def test_failback_is_not_offered_for_a_crash_before_the_takeover():
-    world = StandbyWorld.with_db()
+    world = StandbyWorld.with_db(WITH_LOSS)
     crash(world, 1)
+    world.withdraw(B)
     world.kill(A)
     world.wait(30_000)
     world.offer(B)
@@ -267,7 +234,7 @@ def test_failback_names_the_writes_that_it_gives_up_before_and_after():
     world = after_a_power_cut()
     come_back(world)
     lost = world.row.last_switch
-    since = "any writes since the takeover at 2023-11-14 22:13:40 UTC"
+    since = "any writes since the takeover at 2023-11-14 22:13:46 UTC"
     assert return_in_words(world.view, world.row, lost).startswith("although db works now, data")
     crash(world, 2)
     assert f"can return, giving up {since}" in str(summary(world))
@@ -302,8 +269,9 @@ def fall_behind(world, node=B):
 
 
 def with_a_copy_behind():
-    world = StandbyWorld.with_db()
+    world = StandbyWorld.with_db(WITH_LOSS)
     world.slow.add(C.id)
+    world.withdraw(B)
     fall_behind(world)
     return world
 
@@ -320,6 +288,8 @@ def test_tasks_are_cut_off_only_for_a_copy_that_may_take_over(kind, behind_ms, i
 def test_a_host_that_shuts_down_hands_over_to_a_copy_that_is_behind():
     world = with_a_copy_behind()
     world.do(AnnounceShutdown(node_id=A.id, incarnation=A.incarnation))
+    world.lagging.clear()
+    world.work()
     hand_over(world, B)
     assert ({"db.1": "b"}, 0) == (world.running(), world.row.last_switch.lost_ms)
 
@@ -339,7 +309,9 @@ def test_a_volume_group_that_lacks_capacity_everywhere_does_not_fill_all_pools()
     world.deploy(stateful("db", "data"))
     world.slow |= {node.id for node in nodes}
     for node in nodes[1:3]:
-        low = evolve(node.description, volume_pool=PoolFacts(low_space="little room"))
+        low = evolve(
+            node.description, volume_pool=PoolFacts(mirror_obstacle="", low_space="little room")
+        )
         same = {key: getattr(node, key) for key in ("name", "role", "address", "incarnation")}
         world.do(RegisterNode(node_id=node.id, labels={}, description=low, **same))
         fall_behind(world, node)
@@ -377,7 +349,8 @@ def test_only_the_volume_group_whose_data_is_gone_is_seized_at_once(obstacle, is
     assert is_seized is needs_takeover(world.row, A.id)
     assert not needs_takeover(evolve(world.row, services=()), A.id)
     assert not needs_takeover(evolve(world.row, standbys=()), A.id)
-    world.make_unhealthy(A, ConditionKind.POOL)
+    symptoms = Symptoms(conditions=(NodeCondition(ConditionKind.POOL, f"{DATA_GONE} some"),))
+    world.do(evolve(symptoms_report(A), symptoms=symptoms))
     assert is_seized is world.row.is_seized
 
 

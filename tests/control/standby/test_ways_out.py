@@ -66,7 +66,12 @@ def test_a_waiting_task_gets_the_capacity_once_it_is_no_longer_kept(end):
 
 
 def test_no_capacity_is_kept_on_a_node_that_cannot_get_a_copy():
-    low = evolve(B, description=evolve(B.description, volume_pool=PoolFacts(low_space="1% free")))
+    low = evolve(
+        B,
+        description=evolve(
+            B.description, volume_pool=PoolFacts(mirror_obstacle="", low_space="1% free")
+        ),
+    )
     world = _all_on_a(EagerWorld(A, low), _database("db", 5))
     world.deploy(_vip(5), _app(5))
     assert {"vip.1": "a", "app.1": "b"} == world.running()

@@ -67,7 +67,9 @@ def test_the_snapshots_of_a_removed_service_stay():
 
 def test_the_oldest_goes_if_the_pool_of_a_standby_is_low():
     world = after_a_week()
-    view = described(world, B, volume_pool=PoolFacts(low_space="95 % of the pool are used"))
+    view = described(
+        world, B, volume_pool=PoolFacts(mirror_obstacle="", low_space="95 % of the pool are used")
+    )
     assert [world.row.kept[0].name] == [drop.name for drop in daily_snapshots(view, world.now_ms)]
 
 

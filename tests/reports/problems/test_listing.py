@@ -27,7 +27,7 @@ from tests.control.standby.test_findings import describe, lost
 from tests.features.alerts.test_decide import DOWN, UP, WEB, crashed, rolling
 from tests.support.builders import NOW_MS, node, service, task, view
 from tests.support.model_world import ModelWorld
-from tests.support.standby_world import A, B, C, StandbyWorld, stateful
+from tests.support.standby_world import WITH_LOSS, A, B, C, StandbyWorld, stateful
 
 
 def troubles(state, now_ms=NOW_MS):
@@ -49,6 +49,8 @@ def status(world):
 def test_a_lost_host_is_one_line_with_one_more_for_the_app_from_the_cut_to_its_return():
     world = exempt(StandbyWorld.with_db())
     assert "all is well" == summary(world.view, (), world.now_ms)[0]
+    world = exempt(StandbyWorld.with_db(WITH_LOSS))
+    world.withdraw(B, 6_000)
     world.kill(A)
     world.wait(6_000)
     assert [
@@ -58,7 +60,7 @@ def test_a_lost_host_is_one_line_with_one_more_for_the_app_from_the_cut_to_its_r
     ] == status(world)
     world.wait(9_000)
     world.slow.add(C.id)
-    world.offer(B, age_ms=2_000)
+    world.offer(B)
     effect = "    - db works again; it lost at most 15 s of writes, and lacks a standby"
     assert [effect] == status(world)[2:]
     world.revive(A)
@@ -70,8 +72,8 @@ def test_a_lost_host_is_one_line_with_one_more_for_the_app_from_the_cut_to_its_r
 
 
 def test_every_report_gives_the_code_and_puts_the_cause_first():
-    world = lost()
-    world.offer(B, age_ms=94_000)
+    world = lost(94_000)
+    world.offer(B)
     found = problems_in(world.view, world.now_ms)
     effects = {"service_stuck/db": "node_down/a", "takeover_waits/data": "node_down/a"}
     causes = {"node_down/a": "", "backup_lacking/backup": ""}
@@ -246,20 +248,21 @@ def test_long_names_do_not_cut_a_sentence():
 
 def test_each_takeover_of_a_day_has_its_own_loss():
     world = StandbyWorld()
-    world.deploy(evolve(stateful("db", "data"), stack="shop"))
+    world.deploy(evolve(stateful("db", "data", standby=WITH_LOSS), stack="shop"))
     for _ in range(2):
         primary, standby = (
             world.view.nodes[node_id]
             for node_id in (world.row.primary, world.row.standbys[0].node_id)
         )
+        world.withdraw(standby, 6_000)
         world.kill(primary)
         world.wait(15_000)
-        world.offer(standby, age_ms=2_000)
+        world.offer(standby)
         world.revive(primary)
         world.wait(120_000)
     (loss,) = (problem for problem in problems_in(world.view, world.now_ms) if problem.is_loss)
     said = "shop lost at most 15 s of writes in the last of 2 takeovers, from b to c"
-    assert (said, 14_600) == (loss.sentence, loss.lost_ms)
+    assert (said, 14_560) == (loss.sentence, loss.lost_ms)
     earlier = "earlier, b has taken data over from a, with a loss of at most 15 s of writes"
     assert earlier == loss.details[-1]
     world.kill(world.view.nodes[world.row.standbys[0].node_id])
@@ -269,7 +272,7 @@ def test_each_takeover_of_a_day_has_its_own_loss():
 
 def test_a_second_outage_of_a_node_does_not_hit_the_app_that_left_it_in_the_first():
     world = lost()
-    world.offer(B, age_ms=2_000)
+    world.offer(B)
     world.revive(A)
     world.wait(120_000)
     world.kill(A)

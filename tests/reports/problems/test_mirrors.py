@@ -1,6 +1,5 @@
 """A mirrored copy is in sync or catching up, and only a lasting lack of one is a problem."""
 
-import pytest
 from attrs import evolve
 
 from meshswarm.model.node import NodeRole
@@ -11,9 +10,8 @@ from meshswarm.reports.problems.codes import NOTE, WARNING, Code
 from meshswarm.reports.problems.standby import findings
 from meshswarm.reports.problems.standby_copies import CATCH_UP_MS, LONG_CATCH_UP_MS
 from meshswarm.store.lookups.standby_prospects import prospect_of_data
-from tests.control.standby.test_findings import describe
 from tests.forecast.test_mirror_forecast import mirrored, out_of_sync, stuck
-from tests.support.standby_world import MIRRORING, ONE_COPY, A, B, StandbyWorld, mirroring
+from tests.support.standby_world import ONE_COPY, A, B, StandbyWorld
 
 
 def found(world, later_ms=0):
@@ -21,7 +19,7 @@ def found(world, later_ms=0):
 
 
 def lines(world):
-    status = CopyStatus(lag_ms=0, received_bytes=3 << 20)
+    status = CopyStatus(received_bytes=3 << 20)
     return copies_in_lines(world.view, world.row, {(world.row.id, B.id): status})
 
 
@@ -60,24 +58,7 @@ def test_no_takeover_is_promised_without_a_copy_in_sync():
 
 
 def test_a_primary_cannot_withdraw_a_standby_whose_vote_it_needs():
-    world = StandbyWorld.with_db(nodes=MIRRORING[:2])
+    world = StandbyWorld.with_db(nodes=(A, B))
     assert any("would stop if b went down" in finding.text for finding in found(world))
-    world = StandbyWorld.with_db(nodes=(MIRRORING[0], evolve(MIRRORING[1], role=NodeRole.WORKER)))
+    world = StandbyWorld.with_db(nodes=(A, evolve(B, role=NodeRole.WORKER)))
     assert not any("would stop" in finding.text for finding in found(world))
-
-
-@pytest.mark.parametrize(
-    ("lack_of_b", "why"),
-    [
-        ("", "it dates from release 0.6"),
-        ("the kernel lacks XFS", "b cannot mirror, since the kernel lacks XFS"),
-        (None, "b cannot mirror, since it runs an earlier release"),
-    ],
-)
-def test_a_group_that_is_copied_by_snapshots_says_why(lack_of_b, why):
-    world = StandbyWorld.with_db()
-    assert [] == found(world)
-    describe(world, A, volume_pool=MIRRORING[0].description.volume_pool)
-    describe(world, B, volume_pool=mirroring(B, 2, lack_of_b).description.volume_pool)
-    (note,) = found(world)
-    assert (Code.NOT_MIRRORED, False, True) == (note.code, note.is_trouble, why in note.reason)

@@ -73,7 +73,7 @@ def test_a_low_disk_names_what_fills_it(use, words, command):
 def test_old_data_in_a_full_pool_goes_before_larger_live_data(code):
     cluster = described(
         NodeCondition(ConditionKind.POOL, "its volume pool is full"),
-        volume_pool=PoolFacts(low_space="it is low"),
+        volume_pool=PoolFacts(mirror_obstacle="", low_space="it is low"),
         pool_use={"live data": 2 * GIB, "retained old data": GIB},
     )
     [problem] = found(cluster, code)

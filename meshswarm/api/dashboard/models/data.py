@@ -11,7 +11,7 @@ from meshswarm.features.backup.decide.orders import never_saved
 from meshswarm.reports.explain.standby import (
     LOSS_ALERT_MS,
 )
-from meshswarm.reports.problems.codes import ADVICE, Code
+from meshswarm.reports.problems.codes import ADVICE
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.problems.standby import past_takeovers
@@ -51,7 +51,7 @@ def about_data(
     wanted = [data for data in used if not data.is_excluded]
     known = problems_in(view, now_ms) if known is None else known
     own = (x for x in known if x.code.check in ("standby", "backup"))
-    found = sorted((x for x in own if x.code is not Code.NOT_MIRRORED), key=lambda x: not x.is_loss)
+    found = sorted(own, key=lambda problem: not problem.is_loss)
     risks = [_risk(view, problem) for problem in found[:MAX_RISKS]]
     proofs = [*about_last_backup(view)]
     if lost := [data.name for data in used if data.node_id and is_lost(view, data.node_id)]:
