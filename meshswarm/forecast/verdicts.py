@@ -117,7 +117,8 @@ def verdicts(
 
 def _is_at_rest(view: View) -> bool:
     """Return whether all services work, and all copies that they ask for are in sync."""
-    rows = [row for row in view.volume_sets.values() if not row.is_unconverted or row.takeover]
+    groups = view.volume_sets.values()
+    rows = [row for row in groups if not row.is_unconverted or row.takeover or row.conversion]
     return (
         all(task.is_healthy for task in view.tasks.values() if task.is_live)
         and not any(

@@ -22,12 +22,6 @@ node. It outlasts an election."""
 SHORT_LEASE_S = 6.0
 """The lease of a mirrored or streamed group. It can be shorter, since a takeover loses nothing."""
 
-BEHIND_MS, SOON_BEHIND_MS = 30_000, 7_000
-"""The longest and the shortest lag beyond which a copy is behind."""
-
-SILENCE_MS = 13_000
-"""What a takeover adds to a copy's lag, for the time in which a silent primary may have served."""
-
 MAX_COPIES = 4
 """How many standbys a service may ask for."""
 
@@ -71,11 +65,6 @@ class StandbyPolicy:
     """Whether the volumes form one volume group with those of the stack's other such services."""
     allows_loss: bool = False
     """Whether the user has written `max_loss`. Otherwise it does not apply."""
-
-    @property
-    def behind_ms(self) -> int:
-        """Return the lag beyond which a copy is behind. Until then, it takes over by itself."""
-        return min(BEHIND_MS, max(round(1_000 * self.max_loss_s) - SILENCE_MS, SOON_BEHIND_MS))
 
 
 class Copying(Enum):
@@ -132,8 +121,7 @@ class CopyState(Enum):
     """The standby has no snapshot from which tasks could start."""
     WHOLE = "whole"
     BEHIND = "behind"
-    """The copy is complete, but has not been renewed for a while, or lacks the capacity to run.
-    In a mirrored or streamed group, this is a complete copy that is not synchronous."""
+    """The copy is complete, but not synchronous."""
 
 
 @frozen(kw_only=True)

@@ -35,8 +35,6 @@ class CopyStatus:
 
     snapshot: str = ""
     """The newest snapshot from which tasks could start."""
-    lag_ms: int | None = None
-    """How long ago the copy was known to have all writes; None if that is not known."""
     received_bytes: int = 0
     """How much of the snapshot that is under way has arrived."""
 

@@ -38,7 +38,7 @@ SECTIONS = (
             **_PLACE,
             "node": "Node that keeps the copy",
             "state": "`copying`, `whole` or `behind`",
-            "lag_ms": "How long ago the copy had all writes; null if that is not known",
+            "lag_ms": "0 if the copy is up and in sync; otherwise null",
             "received_bytes": "Bytes of the transfer under way; null if the node did not answer",
             "message": "Why the copy cannot be renewed",
         },

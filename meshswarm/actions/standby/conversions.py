@@ -12,6 +12,7 @@ from meshswarm.actions.volumes.survey import survey
 from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import TABLES, latest_of, views, wait
 from meshswarm.client import Client
+from meshswarm.control.standby.prospects import CONVERT
 from meshswarm.errors import Conflict, MeshswarmError, WaitTimedOut
 from meshswarm.formats.text_codes import in_words
 from meshswarm.formats.wording import count, listed, seconds, size
@@ -26,8 +27,6 @@ from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.standby import ConvertVolumeGroup
 from meshswarm.store.versions import RELEASE, is_earlier, managers_know
 from meshswarm.store.view import View
-
-AGAIN = "meshswarm cluster upgrade --volumes"
 
 BYTES_A_SECOND = 50 << 20
 """The assumed speed of each pass over the data, as on the disk of a small cloud server."""
@@ -153,7 +152,7 @@ async def convert_all(client: Client, ids: Sequence[str], patience_s: float, tel
         raise MeshswarmError(
             said if failures else "some retained data stays in its old pool, where it can be used",
             details=[*failures, *left],
-            hint=f"`meshswarm status` says what helps, and `{AGAIN}` converts the rest",
+            hint=f"`meshswarm status` says what helps, and `{CONVERT}` converts the rest",
         )
 
 

@@ -17,7 +17,6 @@ class OldCluster(Cluster):
     def __init__(self, folder, capsys):
         super().__init__(folder, capsys)
         self.failures, self.converting = {}, []
-        self.let_mirror()
         assert 0 == self.deploy(db=DB, files=DB.replace("data:", "more:")), self.err
         self.settle()
         old = {key: evolve(row, mirror=None) for key, row in self.view.volume_sets.items()}

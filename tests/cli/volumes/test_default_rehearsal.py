@@ -68,7 +68,6 @@ volumes: {{data: }}""")
 
 @pytest.fixture
 def shop(cluster, monkeypatch):
-    cluster.let_mirror()
     made = Shop(cluster, monkeypatch)
     assert (0, [], False) == (made.release(1), made.runs, "rehears" in made.said)
     return made

@@ -24,7 +24,7 @@ from meshswarm.store.topics.backups import BeginRestores, CloseRestore, MarkOpen
 from meshswarm.store.topics.standby import KeepSnapshot
 from tests.features.backup.test_copies import SHOP, of
 from tests.features.backup.test_decisions import World
-from tests.support.standby_world import MIRRORING, ONE_COPY, A, StandbyWorld
+from tests.support.standby_world import ONE_COPY, A, StandbyWorld
 
 DB, WEB = of("shop"), of("shop", "web", "files")
 
@@ -198,7 +198,7 @@ def test_a_trial_runs_its_hooks_without_privileges_and_yields_the_processors():
 
 def test_a_clone_is_rehearsed_only_on_its_own_node_and_within_the_overlay():
     large = evolve(changed(DB, reservations=Resources(memory_bytes=5 << 30)), standby=ONE_COPY)
-    world = world_with(large, nodes=MIRRORING)
+    world = world_with(large)
     assert world.row == rehearsals.group_to_clone(world.view, [large])
     world.do(KeepSnapshot(id=world.row.id, label=REHEARSAL))
     (copy,) = all_copies(world.view, {}, {}, {}, {})

@@ -30,8 +30,7 @@ def misjudged(cluster: Cluster, apps: Apps, copy_s: int, counts: Counter[str]) -
         primaries = {cluster.holder_of(app.volume) for app in own if app.standby == "joint"} - {
             None
         }
-        is_told = any(caveat.code is Gap.DIFFERENT_MOMENTS for caveat in verdict.exceptions)
-        if verdict.survives and len(primaries) > 1 and not is_told:
+        if verdict.survives and len(primaries) > 1:
             yield f"{verdict.sentence}; but its data comes from different moments"
 
 

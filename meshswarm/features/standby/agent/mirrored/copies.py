@@ -68,7 +68,6 @@ class MirrorCopies:
         status = (await self._mirrors.look(row.id)).mirror
         return CopyStatus(
             snapshot=_name_of(row, status),
-            lag_ms=0 if status.data_epoch and self._me in row.synchronous else None,
             received_bytes=status.received_bytes,
         )
 

@@ -81,7 +81,6 @@ class StreamCopies:
         snapshot = decide.newest_copy(row, (await self._servers.contents(row.id)).snapshots)
         return CopyStatus(
             snapshot=snapshot,
-            lag_ms=0 if snapshot and row.stream.sync == self._me else None,
             received_bytes=await self._servers.follower(row.id).received_bytes(),
         )
 
