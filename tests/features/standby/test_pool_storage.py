@@ -26,7 +26,7 @@ WRITE_AND_WAIT = 7
 
 @pytest.mark.docker
 async def test_only_on_zfs_a_trimmed_pool_is_left_sparse(host, monkeypatch):
-    old = await host.primary()
+    old = await host.primary(size=2_000 * MIB, volume_pool_max_bytes=0)
     await old._grow(0)
     file = old.root.with_name("pool.img")
     sh("fstrim", str(old.root))

@@ -55,7 +55,7 @@ async def test_both_pools_open_whole_and_the_primary_is_converted(release, relea
     node, standby = released
     row, old, copied = node.row, node.pool, COPIED[release]
     written = {path.name: facts_of(path) for path in (tmp_path / "files").iterdir()}
-    (kept,) = (snapshot.name for snapshot in row.kept)
+    names = kept, *_ = [snapshot.name for snapshot in row.kept]
 
     def shown():
         return Path(node.host.volume()["Options"]["device"])
@@ -64,7 +64,7 @@ async def test_both_pools_open_whole_and_the_primary_is_converted(release, relea
         (part,) = (await RetainedCalls(old, node.mirrors).listed(SimpleNamespace())).body
         return part["id"], part["at_ms"], part["epoch"]
 
-    snapshots = frozenset({kept, copied})
+    snapshots = frozenset({*names, copied})
     assert Contents(epoch=int(copied[0]), snapshots=snapshots) == await old.contents(row.id)
     assert Contents(snapshots=snapshots) == await standby.contents(row.id)
     assert written["kept"] == facts_of(standby.data_of(row.id, kept) / "volumes" / VOLUME)
@@ -83,7 +83,8 @@ async def test_both_pools_open_whole_and_the_primary_is_converted(release, relea
     assert shown().is_relative_to(node.mirrors.root)
     assert latest == facts_of(shown())
     assert "shop" == node.host.volume()["Labels"]["team"]
-    assert [evolve(row.kept[0], position=node.row.kept[0].position)] == [*node.row.kept]
+    assert row.kept == tuple(evolve(snapshot, position=0) for snapshot in node.row.kept)
+    assert [x.position for x in node.row.kept] == await node.mirrors.snapshots(row.id)
     snapshot = await node.mirrors.show_snapshot(row.id, node.row.kept[0].position)
     assert written["kept"] == facts_of(snapshot / "volumes" / VOLUME)
     assert part == await retained()
