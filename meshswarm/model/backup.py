@@ -124,7 +124,7 @@ class Part:
     target: str = ""
     """For an unnamed volume, its path in the container."""
     recovery: Recovery | None = None
-    """For a streamed database, how its WAL turns the snapshot into this backup's data."""
+    """For an archived database, how its WAL turns the snapshot into this backup's data."""
     arch: str = ""
     """For PostgreSQL's files, the CPU architecture that wrote them. Empty before release 0.6."""
 
@@ -310,7 +310,7 @@ class Restore:
     is_joint: bool = False
     """Whether the trials run together, in their order, on an internal network."""
     goal: Goal | None = None
-    """How far the WAL of streamed databases is replayed; None for the end of the backup."""
+    """How far the WAL of databases is replayed; None for the end of the backup."""
     version: Version = field(default=Version(0))
 
     @property

@@ -8,14 +8,16 @@ from meshswarm.formats.codec import stored_as
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.backup import Part, Restore
 from meshswarm.model.registry import NeededImage
+from meshswarm.model.wal import ArchivedVolume
 
 OPEN, CHECK, UNLOCK = "repository.open", "repository.check", "repository.unlock"
 SAVE, FETCH = "repository.save", "repository.fetch"
 EXECUTE, DISCARD = "repository.execute", "repository.discard"
 """The methods of agents. Each is a stream, so that its work ends when its caller is gone."""
 
-SHIP = "repository.ship"
-"""Such a stream, with a `ShipOrder`."""
+SHIP, RELEASE = "repository.ship", "repository.release"
+"""Such streams. The first takes a `ShipOrder`, and the second the `ArchivedVolume` whose server
+need no longer keep WAL."""
 
 READ_COPY, READ_OPENED = "copy.read", "copy.read_opened"
 """Streams with a `ReadOrder`. The first sends a copy to the node that stages it, and the second
@@ -99,18 +101,22 @@ class SaveOrder:
     """If set, this service's unnamed volumes are saved, each as a part. The order's only part is
     then a placeholder, and `skipped` has paths in the container."""
     streamed: Mapping[str, Part | None] = Factory(dict)
-    """The volumes that PostgreSQL streams, each with the newest part whose base it could share."""
+    """The databases that are read while they run, each with a part whose base it could share."""
+    archives: Mapping[str, ArchivedVolume] = Factory(dict)
+    """The rows of the databases that are archived, but not streamed."""
 
 
 @frozen(kw_only=True)
 class ShipOrder:
-    """The request to send the new WAL of a streamed volume to the repository."""
+    """The request to send the new WAL of a database to the repository."""
 
     repository: Repository
     tags: tuple[str, ...]
     volume: str
     is_forced: bool = False
     """Whether the archive must reach the present time, even if nothing was committed."""
+    row: ArchivedVolume | None = None
+    """None for a streamed database."""
 
 
 @frozen(kw_only=True)

@@ -1,4 +1,4 @@
-"""Define what nodes and backups know of a PostgreSQL whose WAL is streamed and archived.
+"""Define what nodes and backups know of a PostgreSQL whose WAL is streamed or archived.
 
 A *position* is a place in the WAL (an LSN) as a number of bytes.
 """
@@ -107,7 +107,8 @@ class Recovery:
     line: str
     """The line of the archive that has the WAL."""
     label: str
-    """The content of the file `backup_label`."""
+    """The content of the file `backup_label`; empty if the base is a snapshot of one instant, which
+    has its own WAL."""
     start: int
     based_ms: int
     """When the base was made. Later backups share it."""

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from attrs import Factory, frozen
 
 from meshswarm.formats.codec import stored_as
-from meshswarm.ids import NodeId
+from meshswarm.ids import NodeId, Version
 
 
 @frozen(kw_only=True)
@@ -27,6 +27,23 @@ class Archive:
     """When the former line ended, if it ended because WAL was missing."""
     failure: str = ""
     """Why the last attempt to send WAL has failed."""
+
+
+@frozen(kw_only=True)
+class ArchivedVolume:
+    """The archive of a database in a mirrored or plain volume. That of a stream is in `Stream`."""
+
+    volume: str
+    archive: Archive = Archive()
+    obstacle: str = ""
+    """Why the database has no archive, so that only its files are backed up."""
+    folder: str = ""
+    """`PGDATA`, relative to the volume."""
+    seal: str = ""
+    """A digest of the last archived WAL. Data with other WAL there has another history."""
+    round: int = 0
+    """Grows with each change, so that a late report changes nothing."""
+    version: Version = Version(0)
 
 
 @stored_as(candidate="heir")

@@ -77,7 +77,7 @@ def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     fetch = _add_prefetching(agent)
     logs, data = _add_kept_logs(agent), _add_volumes(agent, fetch)
     data.await_log = logs.await_copy
-    _add_backups(agent, data, _add_standby(agent, keys, fetch, logs), images)
+    _add_backups(agent, data, _add_standby(agent, keys, fetch, logs, data), images)
     _add_entry(agent)
 
 
@@ -202,7 +202,7 @@ def _add_volumes(agent: Agent, fetch: Fetch | None) -> VolumeData:
 
 
 def _add_standby(
-    agent: Agent, keys: KeyPair, fetch: Fetch | None, logs: LogKeeper
+    agent: Agent, keys: KeyPair, fetch: Fetch | None, logs: LogKeeper, data: VolumeData
 ) -> _Standby | None:
     """Let the node keep volume groups. Without `fetch`, it has no engine."""
     if fetch is None:
@@ -244,7 +244,8 @@ def _add_standby(
             await asyncio.to_thread(deputy.appoint, agent.data_dir, charge, keys, permits)
 
     agent.before_absence.append(leave_deputy)
-    databases = PostgresDatabases(agent, servers, keeper.rows)
+    databases = PostgresDatabases(agent, servers, keeper.rows, data)
+    agent.parts["kept WAL"] = databases.run
     return _Standby(
         lambda group_id: (mirrors if mirrors.has(group_id) else pool).frozen(group_id),
         PoolCopies(pool, mirrors, keeper.rows, folders),
@@ -255,8 +256,11 @@ def _add_standby(
 def _add_backups(
     agent: Agent, data: VolumeData, standby: _Standby | None, images: ImageService | None
 ) -> None:
+    archiver = Archiver(standby.databases, agent.data_dir / "wal") if standby else None
+    if archiver is not None:
+        agent.parts["batches of WAL"] = archiver.run
     saver = Saver(
-        archiver=Archiver(standby.databases) if standby else None,
+        archiver=archiver,
         data=data,
         runtime_of=agent.runtime_of,
         snapshot_of=standby.snapshot_of if standby else None,

@@ -17,6 +17,7 @@ from meshswarm.store import commands
 from meshswarm.store.handlers import (
     agents,
     alerts,
+    archives,
     autoscale,
     backups,
     cluster,
@@ -350,6 +351,10 @@ REGISTRY: Mapping[type, Row] = {
     backup_commands.RenewOpening: Row(backups.renew, "keep restore {id} open", needs=DEPLOY),
     backup_commands.CloseRestore: Row(backups.close, "end restore {id}", needs=DEPLOY),
     backup_commands.EndHold: Row(backups.end_hold, "end the hold"),
+    backup_commands.RecordArchive: Row(
+        archives.record, lambda c, _: f"record the archive of {c.row.volume}"
+    ),
+    backup_commands.ForgetArchive: Row(archives.forget, "forget the archive of {volume}"),
     # Git
     git_commands.PutSource: Row(sources.put_source, lambda c, _: f"put git source {c.spec.name}"),
     git_commands.RemoveSource: Row(sources.remove_source, "remove git source {name}"),

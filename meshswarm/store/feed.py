@@ -38,6 +38,7 @@ from meshswarm.model.task import Task
 from meshswarm.model.vitals import Observation
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
+from meshswarm.model.wal import ArchivedVolume
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.tables import PLAIN_TABLES
 from meshswarm.store.transaction import Transaction
@@ -94,6 +95,7 @@ class Delta:
     backups: tuple[Backup, ...] = ()
     restores: tuple[Restore, ...] = ()
     cluster_defaults: tuple[ClusterDefaults, ...] = ()
+    archives: tuple[ArchivedVolume, ...] = ()
     deleted: tuple[tuple[str, str], ...] = ()
     """(table, key) of each deleted row. Revisions are deleted with their service's last task."""
 

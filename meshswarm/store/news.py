@@ -24,6 +24,7 @@ from meshswarm.model.standby import (
 )
 from meshswarm.model.task import TaskStatus
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.wal import ArchivedVolume
 from meshswarm.store.commands import (
     Batch,
     Command,
@@ -34,6 +35,7 @@ from meshswarm.store.commands import (
     RemoveStack,
     ReportTasks,
 )
+from meshswarm.store.topics.backups import ForgetArchive, RecordArchive
 from meshswarm.store.topics.jobs import RemoveJob
 from meshswarm.store.topics.standby import (
     ConvertVolumeGroup,
@@ -130,6 +132,12 @@ NEWS |= News(
     classes=frozenset({Conversion, ConvertVolumeGroup, ReportConversion}),
     attributes={VolumeGroup: frozenset({"conversion"})},
     members={TakeoverKind: frozenset({"CONVERSION"})},
+)
+
+# The archives of databases that are not streamed.
+NEWS |= News(
+    classes=frozenset({ArchivedVolume, ForgetArchive, RecordArchive}),
+    tables=frozenset({Table.ARCHIVES}),
 )
 
 

@@ -26,6 +26,7 @@ from meshswarm.model.task import Task
 from meshswarm.model.vitals import Observation
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
+from meshswarm.model.wal import ArchivedVolume
 from meshswarm.store.outcome import ClientSession
 
 PlainRow = (
@@ -59,6 +60,7 @@ PlainRow = (
     | GitStack
     | Observation
     | ClusterDefaults
+    | ArchivedVolume
 )
 """The rows of tables without indexes. They have the order of `PLAIN_TABLES`."""
 

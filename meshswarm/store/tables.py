@@ -54,6 +54,7 @@ class Table(Enum):
     GIT_STACKS = "git_stacks"
     OBSERVATIONS = "observations"
     CLUSTER_DEFAULTS = "cluster_defaults"
+    ARCHIVES = "archives"
 
     __hash__ = object.__hash__
     """Hash by identity. `Enum` hashes the name in Python, which is slow for every changed key."""
@@ -116,6 +117,7 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.CLUSTER_DEFAULTS: PlainTable(
         "cluster", "ClusterDefaults", _constant("cluster", "DEFAULTS")
     ),
+    Table.ARCHIVES: PlainTable("wal", "ArchivedVolume", attrgetter("volume")),
 }
 """Add a new table at the end, since snapshots contain its position. It also needs a line in
 `Table`, `View`, `rows.PlainRow` and `feed.Delta`."""

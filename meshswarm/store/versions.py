@@ -42,6 +42,9 @@ WITH_START_CHECKS = (0, 6)
 WITH_SAFE_DEFAULTS = (0, 7)
 """The first release whose defaults keep old data, narrow keys and protect traffic."""
 
+WITH_ARCHIVES = (0, 7)
+"""The first release that archives the WAL of databases without `standby: postgres`."""
+
 
 @frozen(kw_only=True)
 class Behind:

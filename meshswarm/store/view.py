@@ -46,6 +46,7 @@ lazy from meshswarm.model.standby import VolumeGroup
 lazy from meshswarm.model.vitals import Observation
 lazy from meshswarm.model.volume import HeldVolumes
 lazy from meshswarm.model.volume_transfer import VolumeTransfer
+lazy from meshswarm.model.wal import ArchivedVolume
 lazy from meshswarm.store.rows import Row
 
 Key = tuple[Table, str]
@@ -132,6 +133,8 @@ class View:
     """By `STACK/NUMBER`."""
     cluster_defaults: Map[str, ClusterDefaults] = Map()
     """Empty, or one row with the key `defaults`."""
+    archives: Map[str, ArchivedVolume] = Map()
+    """By volume."""
 
     # Derived from the tables above; never encoded.
     node_ids: Map[str, NodeId] = Map()

@@ -20,6 +20,8 @@ import pytest
 from meshswarm.agent.network.traffic import OWN_HOLD_S
 from meshswarm.cli.manual import read_pages, text_of
 from meshswarm.control.standby.standbys import HOLD_MS
+from meshswarm.model.wal import Archive
+from meshswarm.store.lookups.streams import archives_in
 from tests.support.dev import eventually
 from tests.support.postgres_shop import Shop, shop_image
 from tests.support.restic_keys import create_cheap_repository
@@ -123,7 +125,9 @@ class Site(Database):
         """Wait for a backup of the present line, and return the database's part of the newest."""
 
         def parts():
-            line, rows = self.row().stream.archive.line, sorted(view(self.hosts).backups.items())
+            present = view(self.hosts)
+            line = archives_in(present).get(VOLUME, Archive()).line
+            rows = sorted(present.backups.items())
             ended = (x for _, row in rows[-1:] if row.ended_at_ms for x in row.parts)
             return [part for part in ended if part.recovery and part.recovery.line == line]
 

@@ -289,7 +289,7 @@ def has_base(site: Site) -> bool:
     """Return whether the restored database has a new base backup, which a snapshot needs."""
     view = state_of(site)
     (row,) = (group for group in view.volume_sets.values() if "shop_data" in group.volumes)
-    return newest_base(view, row) is not None and not row.stream.archive.failure
+    return newest_base(view, row.stream.archive) is not None and not row.stream.archive.failure
 
 
 def test_releases_go_back_with_and_without_their_data(reader: Owner) -> None:

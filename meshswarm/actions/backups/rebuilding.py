@@ -46,7 +46,7 @@ async def rebuild(
     tell: Tell = ignore,
 ) -> list[Restore]:
     """Restore all that is missing since the cluster began with the state of this backup. Then wait
-    up to `timeout_s` until the services run, and return the restores. Streamed databases get all
+    up to `timeout_s` until the services run, and return the restores. Databases get all
     their archived WAL if it `replays`, and else stay as in the backup.
 
     :raises MeshswarmError: with the data that needs a user, once all other data is back.

@@ -141,7 +141,7 @@ def copy_in_words(view: View, row: Restore) -> str:
 def read_too_late(view: View, rows: Sequence[Restore], until_ms: int) -> Iterator[str]:
     """Yield a line for each of the restores' backups that was still under way at `until_ms`.
 
-    Streamed databases are left out, since their WAL is replayed to the exact time.
+    Archived databases are left out, since their WAL is replayed to the exact time.
     """
     for backup in backups.newest_first(view):
         own = (row for row in rows if row.backup == backup.id)
@@ -181,7 +181,7 @@ def _left_out(view: View, row: Restore) -> Iterator[str]:
 def _other_moments(view: View, row: Restore) -> Iterator[str]:
     """Yield a line if the restore leaves the volumes of a group with data of different moments."""
     own = next(filter(None, map(groups_by_volume(view).get, row.names)), None)
-    if own is None or row.paths:
+    if own is None or row.paths or row.goal:
         return
     stack = next(filter(None, (spec.stack for spec in members_of(view, own))), "")
     if others := sorted({*own.names} - {*row.names}):

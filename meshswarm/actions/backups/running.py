@@ -12,6 +12,7 @@ from meshswarm.model.backup import Backup, Part
 from meshswarm.store.commands import Command
 from meshswarm.store.handlers.backups import CANCELLED
 from meshswarm.store.lookups.backups import backup_under_way, restores_under_way
+from meshswarm.store.lookups.streams import archives_in
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.backups import BeginBackup, CloseRestore, EndBackup
 from meshswarm.store.view import Table, View
@@ -53,8 +54,8 @@ async def _begin(client: Client, command: BeginBackup, tell: Tell) -> Outcome:
         try:
             return await client.propose(command)
         except Conflict:
-            view = await client.read(Table.BACKUPS, Table.VOLUME_SETS)
-            if not any(row.policy.streams for row in view.volume_sets.values()):
+            view = await client.read(Table.BACKUPS, Table.VOLUME_SETS, Table.ARCHIVES)
+            if not archives_in(view):
                 raise
         if other := backup_under_way(view):
             tell(info(f"waiting for the backup {other.id}"))

@@ -12,6 +12,7 @@ import typer
 from attrs import evolve, frozen
 
 from meshswarm.actions.backups import copies, opening, restoring
+from meshswarm.actions.backups.moments import moments
 from meshswarm.actions.checks.before import check_rights
 from meshswarm.actions.events import Tell
 from meshswarm.cli.backup.rows import restore_listing
@@ -75,6 +76,8 @@ def restore_data(
                     async with _naming_replaced(client, choice, due):
                         due = await restoring.restore(client, due, timeout_s=wait_s, tell=tell)
             show(options, restore_listing(view, due))
+            if wait_s is not None and (said := moments(view, rows, wall_clock.now_ms())):
+                say(f"note: {'; '.join(said)}")
 
         act(options, work, STATUS)
 
@@ -90,6 +93,8 @@ def _confirm(
     if not choice.paths and (names := sorted({data.name for data in left} - taken)):
         say(f"not restored: {listed(names, most=10)}")
     at_ms = min(time_of_copy(view, row) for row in rows)
+    if said := moments(view, rows, wall_clock.now_ms()):
+        say("\n  ".join(("afterwards, the data is from these moments:", *said)))
     comment_on_choice(view, choice, rows)
     titles = listed(sorted({row.title for row in rows}))
     if all(may_keep_running(view, row.node_id, row.paths) for row in rows):
@@ -221,7 +226,7 @@ At = Annotated[
         "--at",
         metavar="TIME",
         help="Take the newest copy up to this time in UTC, such as 'yesterday 14:00', a date or "
-        "36h; or a name from `backup ls`. With `standby: postgres`, you get that very second.",
+        "36h; or a name from `backup ls`. PostgreSQL returns to that very second.",
         show_default="the newest backup",
     ),
 ]

@@ -35,6 +35,7 @@ from meshswarm.store.log_entry import Request as Name
 from meshswarm.store.log_entry import request_of
 from meshswarm.store.news import without_news
 from meshswarm.store.outcome import Outcome
+from meshswarm.store.topics.backups import RecordArchive
 from meshswarm.store.topics.members import RemoveMember
 from meshswarm.store.topics.nodes import (
     AnnounceRestart,
@@ -455,6 +456,7 @@ def _check_agent(peer: Peer, command: Command) -> None:
         | ReportSymptoms
         | ClaimTransfer
         | ReportTransfer
+        | RecordArchive
         | GroupReport,
     ):
         raise Denied(f"agents may not propose `{type(command).__name__}`", where=peer.name)

@@ -43,7 +43,10 @@ def _owns_it(view: View, call: NodeCall) -> None:
 
 
 _ENABLING = NodeMethod(need=Need(AccessRole.ADMIN, "enabling backups"))
-_OF_LEADER = (calls.UNLOCK, calls.SAVE, calls.SHIP, calls.FETCH, calls.EXECUTE, calls.DISCARD)
+_OF_LEADER = (
+    *(calls.UNLOCK, calls.SAVE, calls.SHIP, calls.RELEASE),
+    *(calls.FETCH, calls.EXECUTE, calls.DISCARD),
+)
 
 METHODS = {
     calls.OPEN: _ENABLING,

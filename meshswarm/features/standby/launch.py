@@ -1,4 +1,4 @@
-"""Find out how a task starts PostgreSQL, and refuse what a stream cannot protect. Pure."""
+"""Find out how a task starts PostgreSQL, and what a stream or an archive cannot protect. Pure."""
 
 import posixpath
 from collections.abc import Iterator, Mapping, Sequence
@@ -7,7 +7,7 @@ from typing import Any
 from attrs import evolve, frozen
 
 from meshswarm.errors import Conflict
-from meshswarm.model.host_data import is_within
+from meshswarm.model.host_data import is_within, path_of
 from meshswarm.model.postgres import HELP
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.volume import Mount, MountKind
@@ -69,7 +69,7 @@ def unsafe_among(settings: Mapping[str, str]) -> Iterator[str]:
 def faults_of(task: TaskSpec) -> Iterator[str]:
     """Yield the faults that show without the image."""
     command = task.command or ()
-    if command and not _is_server(command):
+    if has_other_command(task):
         yield "its `command` must be `postgres` with its options, or only the options"
         return
     options = options_in(command)
@@ -82,6 +82,11 @@ def faults_of(task: TaskSpec) -> Iterator[str]:
     is_apart = any(argument.startswith(("-X", "--waldir")) for argument in arguments)
     if is_apart or task.environment.get("POSTGRES_INITDB_WALDIR"):
         yield "it keeps its WAL in a separate folder"
+
+
+def has_other_command(task: TaskSpec) -> bool:
+    """Return whether the task's own command is not `postgres` or its options."""
+    return bool(task.command) and not _is_server(task.command or ())
 
 
 def _is_server(command: Sequence[str]) -> bool:
@@ -101,18 +106,51 @@ def launch_of(task: TaskSpec, image: Mapping[str, Any]) -> Launch:
     for fault in faults_of(evolve(task, command=command)):
         raise Conflict(fault, hint=HELP)
     data = posixpath.normpath(data)
-    unnamed = (Mount(kind=MountKind.VOLUME, target=volume) for volume in image.get("Volumes") or ())
-    mounts = {posixpath.normpath(mount.target): mount for mount in (*unnamed, *task.mounts)}
-    target = max((mount for mount in mounts if is_within(data, mount)), default="")
-    if not target or mounts[target].kind is not MountKind.VOLUME or not mounts[target].source:
-        hint = f"mount the volume at {target or data}; for a new major version, see `{HELP}`"
+    mount, folder = _place_of(data, task, image)
+    if mount is None or mount.kind is not MountKind.VOLUME or not mount.source:
+        target = mount.target if mount else data
+        hint = f"mount the volume at {target}; for a new major version, see `{HELP}`"
         raise Conflict(f"its data in {data} lies outside its named volume", hint=hint)
-    for inner in (*mounts, *(use.target for use in task.files)):
-        if inner != data and is_within(inner, data):
-            raise Conflict(f"it mounts {inner} inside its data", hint="mount that elsewhere")
-    folder = posixpath.join(mounts[target].subpath, posixpath.relpath(data, target))
+    _check_no_mount_in(data, task, image)
     config_file = options_in(command).get("config_file", f"{data}/postgresql.conf")
     config_file = posixpath.join(
         "/", task.working_dir or image.get("WorkingDir") or "", config_file
     )
-    return Launch(command=command, folder=posixpath.normpath(folder), config_file=config_file)
+    return Launch(command=command, folder=folder, config_file=config_file)
+
+
+def folder_in(volume: str, task: TaskSpec, container: Mapping[str, Any]) -> str:
+    """Return `PGDATA` relative to this volume or path, given the `Config` of the task's container.
+
+    Raises `Conflict` unless all of the database lies there.
+    """
+    variables = dict(variable.partition("=")[::2] for variable in container.get("Env") or ())
+    if not (data := posixpath.normpath(variables.get("PGDATA", ""))).startswith("/"):
+        raise Conflict("it does not start as the official image does, with the variable PGDATA")
+    if not has_other_command(task) and "data_directory" in options_in(task.command or ()):
+        raise Conflict("its `command` names the data's folder, in place of the variable PGDATA")
+    mount, folder = _place_of(data, task, container)
+    if mount is None or (path_of(mount) or mount.source) != volume:
+        raise Conflict(f"its data in {data} lies outside {volume}")
+    _check_no_mount_in(data, task, container)
+    return folder
+
+
+def _mounts_of(task: TaskSpec, image: Mapping[str, Any]) -> dict[str, Mount]:
+    unnamed = (Mount(kind=MountKind.VOLUME, target=volume) for volume in image.get("Volumes") or ())
+    return {posixpath.normpath(mount.target): mount for mount in (*unnamed, *task.mounts)}
+
+
+def _place_of(data: str, task: TaskSpec, image: Mapping[str, Any]) -> tuple[Mount | None, str]:
+    """Return the mount that has the folder `data`, and that folder relative to its source."""
+    mounts = _mounts_of(task, image)
+    if not (target := max((mount for mount in mounts if is_within(data, mount)), default="")):
+        return None, ""
+    folder = posixpath.join(mounts[target].subpath, posixpath.relpath(data, target))
+    return mounts[target], posixpath.normpath(folder)
+
+
+def _check_no_mount_in(data: str, task: TaskSpec, image: Mapping[str, Any]) -> None:
+    for inner in (*_mounts_of(task, image), *(use.target for use in task.files)):
+        if inner != data and is_within(inner, data):
+            raise Conflict(f"it mounts {inner} inside its data", hint="mount that elsewhere")

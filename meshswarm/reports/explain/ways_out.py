@@ -31,6 +31,7 @@ from meshswarm.reports.problems.problem import Remedy
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import group_among
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of_data
+from meshswarm.store.lookups.streams import archives_in
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import kept_for
 from meshswarm.store.view import Table, View
@@ -73,7 +74,8 @@ def ways_out(view: View, outage: Outage) -> list[Remedy]:
     if row is not None and (lost := last_retained(view, row)):
         saved = (backups.backup_of(view, remedy.subject) for remedy in restores)
         saved_ms = max((backup.started_at_ms for backup in saved if backup), default=0)
-        is_newer = lost.at_ms > max(saved_ms, row.stream.archive.until_ms)
+        archived = (x.until_ms for name, x in archives_in(view).items() if name in row.names)
+        is_newer = lost.at_ms > max((saved_ms, *archived))
         restores.insert(0 if is_newer else len(restores), failback(view, row, lost))
     harm = f"this gives up {listed(outage.data, most=3)}"
     harm += "" if restores or row else ", and no backup is known"

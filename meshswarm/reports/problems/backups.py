@@ -4,11 +4,14 @@ from collections.abc import Iterator
 
 from meshswarm.formats.wording import listed
 from meshswarm.model.databases import database_of
+from meshswarm.model.postgres import HELP
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.reports.problems.codes import ADVICE, WARNING, Code, Severity
 from meshswarm.reports.problems.problem import Problem, run
 from meshswarm.store.lookups import backups
+from meshswarm.store.lookups.archives import why_not_archived
 from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.streams import archives_in
 from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.view import View
 
@@ -40,6 +43,9 @@ def of_backups(view: View, now_ms: int) -> Iterator[Problem]:
         code, remedies = _CODES[trouble.kind], run(trouble.command)
         yield Problem(code, trouble.subject, trouble.headline, trouble.reason, remedies=remedies)
     yield from _of_databases(view) if plan else ()
+    for volume, why in why_not_archived(view).items():
+        said = f"PostgreSQL in {volume} can be restored only to its backups, not to any second"
+        yield _lack(volume, said, why, HELP, ADVICE)
     command, bare = "meshswarm backup run" if plan and plan.is_enabled else ENABLE, unsaved
     for job in sorted(view.jobs.values(), key=lambda job: job.spec.name):
         spec = job.spec.service.backup
@@ -68,6 +74,8 @@ def _of_databases(view: View) -> Iterator[Problem]:
     dumps = filter(None, (job.spec.service.backup for job in view.jobs.values()))
     dumped = {spec.service for spec in dumps if spec.before}
     data = [data for data in backups.data_in(view) if not data.is_excluded]
+    based = {volume for volume, archive in archives_in(view).items() if archive.line}
+    dumped |= {name for item in data if item.name in based for name in item.services}
     live = {
         name for item in data if item.name not in groups_by_volume(view) for name in item.services
     }

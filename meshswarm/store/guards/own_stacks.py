@@ -26,6 +26,7 @@ from meshswarm.model.task import Task
 from meshswarm.model.vitals import Observation
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import VolumeTransfer
+from meshswarm.model.wal import ArchivedVolume
 from meshswarm.store.feed import Delta
 from meshswarm.store.guards.restores import (
     stack_of_trial,
@@ -135,6 +136,8 @@ class _Reader:
                 return self._owners.of_slot(row) in self._stacks
             case VolumeGroup():
                 return self._has(VOLUME, *row.volumes)
+            case ArchivedVolume():
+                return self._has(VOLUME, row.volume)
             case Restore(opening=Opening(stack=stack)) if row.rehearsal:
                 return stack in self._stacks
             case VolumeTransfer() | Restore():

@@ -14,6 +14,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
+from meshswarm.store.handlers.archives import end_lines
 from meshswarm.store.handlers.standby import streams
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.standby import group_among, groups_by_volume
@@ -248,6 +249,7 @@ def _enter(transaction: Transaction, row: VolumeTransfer, phase: TransferPhase) 
     now_ms = transaction.view.clock_ms
     _put(transaction, evolve(row, phase=phase, attempt=0, obstacle="", advanced_at_ms=now_ms))
     if row.kind is TransferKind.RESTORE and phase is TransferPhase.COPYING:
+        end_lines(transaction, () if row.keeps_running else row.names)
         for name in row.names:
             if (own := group_among(transaction.view, [name], [row.target])) and own.policy.streams:
                 streams.replace_data(transaction, own)

@@ -28,14 +28,14 @@ from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.standby import CopyState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
-from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
-from meshswarm.store.lookups.streams import newest_base
+from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.streams import archives_in, newest_base
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.lookups.volumes import RESTORED, name_for, places_of
 from meshswarm.store.view import Table, View
 
 TABLES: tuple[Table, ...] = (
-    *(Table.BACKUP_PLANS, Table.BACKUPS, Table.RESTORES),
+    *(Table.BACKUP_PLANS, Table.BACKUPS, Table.RESTORES, Table.ARCHIVES),
     *(Table.NODES, Table.SERVICES, Table.JOBS, Table.HELD_VOLUMES, Table.VOLUME_SETS),
 )
 """The tables that these lookups read."""
@@ -296,31 +296,29 @@ def troubles(view: View, now_ms: int) -> Iterator[Trouble]:
 
 
 def _troubles_of_wal(view: View, now_ms: int) -> Iterator[Trouble]:
-    for row in (group for group in sorted_groups(view) if group.names):
-        archive, command = row.stream.archive, "meshswarm backup run"
-        is_based = archive.gap_ms and newest_base(view, row) is not None
+    for volume, archive in archives_in(view).items():
+        command = "meshswarm backup run"
+        is_based = archive.gap_ms and newest_base(view, archive) is not None
         if archive.failure:
-            said, why = f"the WAL of {row.title} does not reach the repository", archive.failure
+            said, why = f"the WAL of {volume} does not reach the repository", archive.failure
         elif archive.gap_ms and (now_ms < archive.gap_ms + GRACE_MS or not is_based):
             then = "a new base was made" if is_based else "later times need a new base"
             gap = f"a gap before {utc_time(archive.gap_ms)}"
-            said = f"the archived WAL of {row.title} has {gap}"
+            said = f"the archived WAL of {volume} has {gap}"
             why = f"no restore reaches it; {then}"
             command = "meshswarm backup ls" if is_based else command
         else:
             continue
-        yield Trouble(
-            kind="failed", subject=row.names[0], headline=said, reason=why, command=command
-        )
+        yield Trouble(kind="failed", subject=volume, headline=said, reason=why, command=command)
 
 
 def _piles_of_wal(view: View, last_backup_ms: int) -> Iterator[Trouble]:
     late_ms, since = last_backup_ms + UNTIDIED_DAYS * 86_400_000, utc_time(last_backup_ms)
-    for row in (x for x in sorted_groups(view) if x.names and x.stream.archive.until_ms > late_ms):
+    for volume in (name for name, x in archives_in(view).items() if x.until_ms > late_ms):
         yield Trouble(
             kind="old",
-            subject=row.names[0],
-            headline=f"the WAL of {row.title} has piled up in the repository since {since}",
+            subject=volume,
+            headline=f"the WAL of {volume} has piled up in the repository since {since}",
             reason="only a backup makes a new base and removes old WAL, and none is scheduled",
             command="meshswarm backup run",
         )

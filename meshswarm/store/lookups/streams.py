@@ -6,6 +6,7 @@ from meshswarm.model.backup import PLAN, Backup, Part
 from meshswarm.model.node import Node
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.wal import Archive
 from meshswarm.store.view import View
 
 ARCHIVING_MS = 60_000
@@ -55,10 +56,17 @@ def archived_by_ms(view: View, row: VolumeGroup) -> int:
     return sync.since_ms + ARCHIVING_MS if archive.until_ms < sync.since_ms else 0
 
 
-def newest_base(view: View, row: VolumeGroup) -> tuple[Backup, Part] | None:
-    """Return the newest backup from which the volume group's archive leads to its present data."""
+def archives_in(view: View) -> dict[str, Archive]:
+    """Return the archive of each database by its volume, whether it is streamed or not."""
+    groups = (row for row in view.volume_sets.values() if row.policy.streams and row.names)
+    found = {volume: row.archive for volume, row in view.archives.items()}
+    return dict(sorted({**found, **{row.names[0]: row.stream.archive for row in groups}}.items()))
+
+
+def newest_base(view: View, archive: Archive) -> tuple[Backup, Part] | None:
+    """Return the newest backup from which the archive leads to the database's present data."""
     for backup in sorted(view.backups.values(), key=lambda backup: backup.order, reverse=True):
         for part in backup.parts:
-            if part.snapshot and part.recovery and part.recovery.line == row.stream.archive.line:
+            if part.snapshot and part.recovery and part.recovery.line == archive.line:
                 return backup, part
     return None

@@ -2,7 +2,9 @@
 
 from attrs import frozen
 
+from meshswarm.ids import NodeId
 from meshswarm.model.backup import BackupPlan, Part, Restore, RestorePhase, TrialResult
+from meshswarm.model.wal import ArchivedVolume
 
 
 @frozen(kw_only=True)
@@ -90,6 +92,21 @@ class EndHold:
     """End the hold of a restored cluster that has no repository."""
 
 
+@frozen(kw_only=True)
+class RecordArchive:
+    """Store a node's report on the archive of its volume, if the row's round is the present one."""
+
+    node_id: NodeId
+    row: ArchivedVolume
+
+
+@frozen(kw_only=True)
+class ForgetArchive:
+    """Forget the archive of a volume whose WAL is no longer sent."""
+
+    volume: str
+
+
 BackupCommand = (
     PutBackupPlan
     | BeginBackup
@@ -102,4 +119,6 @@ BackupCommand = (
     | RenewOpening
     | CloseRestore
     | EndHold
+    | RecordArchive
+    | ForgetArchive
 )

@@ -21,7 +21,7 @@ from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 
 SERVER = Server(image=NeededImage(image="postgres"), folder=".", uid=1, gid=1, system=1)
-BASE = Recovery(server=SERVER, line="x", label="", start=105, based_ms=0, position=120)
+BASE = Recovery(server=SERVER, line="x", label="START", start=105, based_ms=0, position=120)
 
 
 def batch(name, start, end, line="x"):
@@ -65,6 +65,7 @@ def test_a_restore_never_ends_early_without_a_word():
 def test_a_base_is_shared_for_a_week_while_its_wal_is_whole_and_its_files_are_the_same():
     archive = Archive(line="x", position=400, until_ms=DAY_MS)
     assert can_share(part(), SERVER, archive, BATCHES)
+    assert not can_share(part(label=""), SERVER, archive, BATCHES)
     assert not can_share(part(), SERVER, archive, without("b"))
     assert not can_share(part(), SERVER, evolve(archive, until_ms=7 * DAY_MS), BATCHES)
     assert not can_share(part(), evolve(SERVER, files="other"), archive, BATCHES)

@@ -3,7 +3,7 @@
 import pytest
 
 from meshswarm.errors import Conflict, NotFound
-from meshswarm.features.standby.agent.postgres import archive
+from meshswarm.features.standby.agent.postgres import databases
 from meshswarm.features.standby.agent.postgres.data_folder import DataFolder
 from meshswarm.features.standby.launch import launch_of
 from meshswarm.features.standby.synchrony import MIB, wal_to_keep
@@ -84,14 +84,14 @@ def test_only_the_history_of_recent_timelines_stays(data):
 
 
 def test_wal_is_copied_in_batches_from_the_newest_timeline(data, tmp_path, monkeypatch):
-    monkeypatch.setattr(archive, "BATCH_BYTES", 2 * MIB)
+    monkeypatch.setattr(databases, "BATCH_BYTES", 2 * MIB)
     names = [f"{line:08X}{number:016X}" for line, number in ((1, 4), (1, 5), (2, 5), (2, 6))]
     for name in names:
         (data.volume / "pg_wal" / name).write_bytes(bytes(MIB))
     mark = Mark(position=6 * MIB + 50, flushed=6 * MIB + 90, timeline=2, at_ms=1)
 
-    assert 6 * MIB == archive.copy_wal(data, tmp_path / "one", 4 * MIB + 7, mark)
+    assert 6 * MIB == databases.copy_wal(data, tmp_path / "one", 4 * MIB + 7, mark)
     assert {names[0], names[2]} == {path.name for path in (tmp_path / "one").iterdir()}
-    assert mark.position == archive.copy_wal(data, tmp_path / "two", 6 * MIB, mark)
+    assert mark.position == databases.copy_wal(data, tmp_path / "two", 6 * MIB, mark)
     with pytest.raises(NotFound):
-        archive.copy_wal(data, tmp_path / "three", 3 * MIB, mark)
+        databases.copy_wal(data, tmp_path / "three", 3 * MIB, mark)

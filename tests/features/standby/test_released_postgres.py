@@ -110,7 +110,7 @@ async def test_a_restore_has_exactly_the_rows_of_its_time(release, kept, tmp_pat
     access = Repository(url=str(kept.folder / "repository"), password=PASSPHRASE.encode())
     data = VolumeData(kept.engine.url, kept.cluster_id, row.node_id, "n1")
     fetcher = Fetcher(
-        data=data, space=AsyncMock(), databases=PostgresDatabases(agent, servers, dict)
+        data=data, space=AsyncMock(), databases=PostgresDatabases(agent, servers, dict, data)
     )
     with closing(servers.containers.engine), closing(data):
         await fetcher.fetch(Restic(access, tmp_path), row)

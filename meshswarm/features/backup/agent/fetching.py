@@ -39,6 +39,7 @@ from meshswarm.model.host_data import is_within, literal
 from meshswarm.model.postgres import Goal, Recovery
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.volume_transfer import staged_name
+from meshswarm.model.wal import ArchivedVolume
 
 _READING = ("--no-lock", "--no-cache", "--quiet")
 """Reading needs no right to write, and a cache would hide damage in the repository."""
@@ -74,7 +75,7 @@ class Fetcher:
                 for name in row.empties:
                     await self._stage_empty(row, name)
                 for part in row.parts:
-                    if row.origin is None and part.recovery is not None:
+                    if row.origin is None and _replays(row, part):
                         await self._replay(restic, row, part, image)
                     elif row.origin is None:
                         await self._stage(restic, row, part)
@@ -117,7 +118,7 @@ class Fetcher:
 
     async def _stage(self, restic: Restic, row: Restore, part: Part) -> None:
         what = f"the backup of {row.source_of(part.name)}"
-        paths = () if part.is_archive or part.recovery else row.paths.get(part.name, ())
+        paths = () if part.is_archive or _replays(row, part) else row.paths.get(part.name, ())
         size_bytes = await _size_of(restic, part, paths) if paths else part.size_bytes
         staged = staged_name(row.folders.get(part.name, part.name), row.staging)
         if part.kind is PartKind.IMAGES and self.adopt_blobs is not None:
@@ -142,7 +143,7 @@ class Fetcher:
     async def _replay(
         self, restic: Restic, row: Restore, part: Part, image: NeededImage | None
     ) -> None:
-        """Stage the base of a streamed database, and replay its WAL."""
+        """Stage the base of a database, and replay its WAL."""
         recovery, databases = part.recovery, self.databases
         if recovery is None or databases is None:
             raise Conflict("the node runs no containers")
@@ -164,9 +165,7 @@ class Fetcher:
         finally:
             await asyncio.to_thread(host_folders.delete, wal)
         if goal.snapshot:
-            await databases.stage_snapshot(
-                databases.row_of(part.name), goal.snapshot, folder, server
-            )
+            await databases.stage_snapshot(part.name, goal.snapshot, folder, server)
 
     async def _fill(self, restic: Restic, part: Part, volume: str, paths: Sequence[str]) -> None:
         if part.is_archive:
@@ -183,6 +182,11 @@ class Fetcher:
                 raise cut
         else:
             await _restore(restic, part, await self.data.folder_of(volume), paths)
+
+
+def _replays(row: Restore, part: Part) -> bool:
+    """Return whether the part needs archived WAL. A snapshot does only for a later goal."""
+    return part.recovery is not None and bool(part.recovery.label or row.goal)
 
 
 def _goal_of(recovery: Recovery, row: Restore) -> Goal:
@@ -300,3 +304,4 @@ def serve_repository(
     serve(calls.DISCARD, Restore, fetcher.discard)
     if (archiver := saver.archiver) is not None:
         serve(calls.SHIP, calls.ShipOrder, lambda order: archiver.ship(on(order.repository), order))
+        serve(calls.RELEASE, ArchivedVolume, archiver.release)

@@ -6,7 +6,7 @@ import re
 import shutil
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext
 from pathlib import Path
 
 from attrs import evolve, frozen
@@ -54,16 +54,23 @@ class Saver:
                         await run_in_task(self.runtime_of, order.before[part.name], BEFORE)
                 except MeshswarmError as error:
                     done[part.name] = _failed(part, error)
-            groups = {
-                group_id: await held.enter_async_context(self.snapshot_of(group_id))
-                for group_id in sorted(set(order.volume_groups.values()))
-                if self.snapshot_of is not None
-            }
+            archiver = self.archiver
+            around = archiver.around_snapshots(restic, order) if archiver else nullcontext({})
+            async with around as recoveries:
+                groups = {
+                    group_id: await held.enter_async_context(self.snapshot_of(group_id))
+                    for group_id in sorted(set(order.volume_groups.values()))
+                    if self.snapshot_of is not None
+                }
             for part in (part for part in order.parts if part.name not in done):
                 snapshot = groups.get(order.volume_groups.get(part.name, ""))
                 try:
                     with translated(self.data.node_name):
-                        done[part.name] = await self._save(restic, order, part, snapshot)
+                        saved = await self._save(restic, order, part, snapshot)
+                    recovery = recoveries.get(part.name)
+                    done[part.name] = (
+                        archiver.with_wal(saved, recovery) if archiver and recovery else saved
+                    )
                 except MeshswarmError as error:
                     done[part.name] = _failed(part, error)
         return list(done.values())
@@ -92,7 +99,7 @@ class Saver:
         if part.name in order.streamed and self.archiver is not None:
             saved = await self.archiver.save(restic, order, part)
             saved = saved or await self._save_volume(restic, order, part, part.name)
-            if saved.is_torn:
+            if saved.is_torn and part.name not in order.archives:
                 raise Unavailable(f"PostgreSQL has started while {part.name} was read")
             return saved
         if snapshot is not None:

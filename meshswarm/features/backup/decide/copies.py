@@ -6,6 +6,7 @@ from datetime import datetime
 from attrs import Factory, evolve, frozen
 
 from meshswarm.errors import NotFound
+from meshswarm.features.backup.decide.wal import has_later_wal
 from meshswarm.formats.wording import first_few, listed, utc_time
 from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.backup import REPLACED_DAYS, Backup, Origin, OriginKind, Part, PartKind
@@ -24,6 +25,7 @@ from meshswarm.store.lookups.backups import (
     spec_named,
 )
 from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.streams import archives_in
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.view import View
 
@@ -57,7 +59,7 @@ class Copy:
     is_of_unknown_slot: bool = False
     """Whether several replicas have a volume of its name, and any of them could be its source."""
     goal: Goal | None = None
-    """How far the WAL of streamed databases is replayed; None for the end of the backup."""
+    """How far the WAL of databases is replayed; None for the end of the backup."""
     base: str = ""
     """For a snapshot of a streamed volume group, the backup from which `goal` is reached."""
 
@@ -312,7 +314,7 @@ def newest_copy(
 def copy_until(
     view: View, copies: Sequence[Copy], data: Sequence[Data], until_ms: int | None
 ) -> Copy:
-    """Return the copy as `newest_copy` does. A streamed database gets its WAL up to that time.
+    """Return the copy as `newest_copy` does. An archived database gets its WAL up to that time.
 
     Without a time, the replay stops at the backup's end, or takes all WAL if the node is lost.
     """
@@ -327,14 +329,15 @@ def copy_until(
         if ends := [recovery.at_ms for x in copies if x not in ended for recovery in bases(x)]:
             error.hint = f"the earliest time is {utc_time(min(ends), with_seconds=True)}"
         raise
-    lines = {row.stream.archive.line for row in view.volume_sets.values()}
+    lines = {archive.line for archive in archives_in(view).values()}
     is_gone = any(item.node_id and is_lost(view, item.node_id) for item in data)
     if until_ms is None and not is_gone:
         return copy
     if not bases(copy):  # the database was stopped at that time, and its WAL may have gone on
-        copy = next(
-            (x for x in ended if any(recovery.line in lines for recovery in bases(x))), copy
-        )
+        based = (x for x in ended if any(recovery.line in lines for recovery in bases(x)))
+        copy = next((x for x in based if has_later_wal(view, x.content)), copy)
+    if not bases(copy) or not has_later_wal(view, copy.content):
+        return copy
     return evolve(copy, goal=Goal(at_ms=until_ms or 0))
 
 

@@ -9,6 +9,7 @@ from meshswarm.formats import cron
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import TRIAL, BackupPlan, Part, PartKind, trial_name
 from meshswarm.model.backup_messages import SaveOrder, TaskCommand
+from meshswarm.model.databases import POSTGRES, database_of
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Mode, RuntimeKind
@@ -16,9 +17,18 @@ from meshswarm.model.standby import KeptSnapshot, VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_backup import TIMEOUT_S
-from meshswarm.store.lookups.backups import Data, data_in, dump_of, excluded_by, newest_with
+from meshswarm.model.wal import Archive
+from meshswarm.store.lookups.archives import archived
+from meshswarm.store.lookups.backups import (
+    Data,
+    data_in,
+    dump_of,
+    excluded_by,
+    newest_with,
+    spec_named,
+)
 from meshswarm.store.lookups.standby import group_among, is_switching, sorted_groups
-from meshswarm.store.lookups.streams import newest_base
+from meshswarm.store.lookups.streams import archives_in, newest_base
 from meshswarm.store.lookups.volume_transfers import (
     is_lost,
     name_of,
@@ -124,11 +134,16 @@ def with_data(view: View, order: SaveOrder, data: Data, node_id: NodeId) -> Save
         before, rebuilt = {**order.before, data.name: command}, (*order.rebuilt, *dump.rebuilds)
         order = evolve(order, before=before, rebuilt=rebuilt)
     row = group_among(view, [data.name], [node_id])
-    if row is not None and row.is_ready and row.policy.streams:
-        base = newest_base(view, row)
-        order = evolve(order, streamed={**order.streamed, data.name: base[1] if base else None})
-    elif row is not None and row.is_ready:
+    specs = filter(None, (spec_named(view, name) for name in data.services))
+    is_postgres = any(database_of(spec.task) == POSTGRES for spec in specs)
+    database = archived(view).get(data.name) if is_postgres else None
+    if database and database.row and database.node_id == node_id:
+        order = evolve(order, archives={**order.archives, data.name: database.row})
+    if row is not None and row.is_ready and not row.policy.streams:
         order = evolve(order, volume_groups={**order.volume_groups, data.name: row.id})
+    elif (row is not None and row.is_ready) or data.name in order.archives:
+        base = newest_base(view, archives_in(view).get(data.name, Archive()))
+        order = evolve(order, streamed={**order.streamed, data.name: base[1] if base else None})
     if data.skipped:
         order = evolve(order, skipped={**order.skipped, data.name: data.skipped})
     return evolve(order, parts=(*order.parts, part_of(data)))

@@ -178,17 +178,21 @@ def restore_of(
     parts: Mapping[str, Part],
     *,
     with_dumps: bool = True,
+    goal: Goal | None = None,
 ) -> Restore:
     """Return the restore that fills the group from `parts`, which are keyed by target name."""
     dumps = filter(None, (dump_of(view, name) for name in parts if with_dumps))
     users, names = _users(view, group), {data.name for data in group}
     imports, trials, rebuilt = [], {}, set()
+    # Only the WAL reaches a given time, so it takes the place of a dump.
+    replayed = {name for name, part in parts.items() if part.recovery and goal and goal.at_ms}
     for dump in (spec for spec in dumps if spec.restore):
         for slot, spec in [user for user in users if user[1].name == dump.service][:1]:
             own = {
                 name_for(rebuild, spec.name, slot.rpartition(".")[2]) for rebuild in dump.rebuilds
             }
-            if own <= names:  # otherwise the user has asked for the dump's volume alone
+            # The user may also have asked for the dump's volume alone.
+            if own <= names - replayed:
                 imports.append(Import(service=spec.name, command=dump.restore))
                 trials[spec.name] = slot
                 rebuilt |= own

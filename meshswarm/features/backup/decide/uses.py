@@ -147,7 +147,9 @@ def _restore(
     only = {**copy.paths, **paths}
     only = {name: only[part.name] for name, part in parts.items() if part.name in only}
     with_dumps = copy.kind in (BACKUP, FILE) and not only  # in the others, a dump is older
-    row = restores.restore_of(view, group, node_id, copy.name, parts, with_dumps=with_dumps)
+    row = restores.restore_of(
+        view, group, node_id, copy.name, parts, with_dumps=with_dumps, goal=copy.goal
+    )
     is_sent = copy.origin is not None and copy.origin.kind is OriginKind.UPLOAD
     if is_sent and not row.empties:  # the database beside the dump may be newer
         row = evolve(row, imports=(), trials=())

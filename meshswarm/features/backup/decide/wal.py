@@ -11,15 +11,12 @@ from datetime import UTC, datetime
 from attrs import frozen
 
 from meshswarm.errors import Conflict, Corrupt
-from meshswarm.model.backup import Part
+from meshswarm.model.backup import Backup, Part
 from meshswarm.model.postgres import Goal, Recovery, Server
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.wal import Archive
-from meshswarm.store.lookups.backups import excluded_by, newest_first
-from meshswarm.store.lookups.disks import can_mean
-from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
-from meshswarm.store.lookups.streams import is_archiving
-from meshswarm.store.lookups.volume_transfers import tasks_using
+from meshswarm.store.lookups.backups import newest_first, plan_of
+from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.streams import archives_in
 from meshswarm.store.view import View
 
 DAY_MS = 86_400_000
@@ -119,33 +116,11 @@ def needed_for(recovery: Recovery, goal: Goal, batches: Sequence[Batch]) -> list
 def can_share(earlier: Part, server: Server, archive: Archive, batches: Sequence[Batch]) -> bool:
     """Return whether a backup at the end of the archive can use the base of an earlier one."""
     base = earlier.recovery
-    if base is None or (base.line, base.server) != (archive.line, server):
+    if base is None or not base.label or (base.line, base.server) != (archive.line, server):
         return False
     is_short = archive.position - base.start < max(earlier.size_bytes, LEAST_WAL_BYTES)
     is_whole = any(batch.end >= archive.position for batch in chain_of(base, batches))
     return is_short and is_whole and archive.until_ms < base.based_ms + BASE_MS
-
-
-def archived_groups(view: View) -> list[VolumeGroup]:
-    """Return the volume groups whose WAL goes to the repository."""
-
-    def is_wanted(row: VolumeGroup) -> bool:
-        service = view.service_named(row.stream.service)
-        if service is None:  # the WAL up to its removal is still sent
-            return bool(row.stream.archive.line)
-        return not any(can_mean(excluded, row.names[0]) for excluded in excluded_by(service.spec))
-
-    rows = sorted_groups(view) if is_archiving(view) else ()
-    return [row for row in rows if row.policy.streams and row.names and is_wanted(row)]
-
-
-def lacks_base(view: View, row: VolumeGroup) -> bool:
-    """Return whether the group's WAL is archived, but its newest backup cannot use it."""
-    archive = row.stream.archive
-    runs = archive.line and not archive.failure and tasks_using(view, row.primary, row.names)
-    parts = (x for backup in newest_first(view) for x in backup.parts if x.name in row.names)
-    newest = next((part.recovery for part in parts if part.snapshot), None)
-    return bool(runs) and (newest is None or newest.line != archive.line)
 
 
 def anchors(view: View, days: int) -> set[str]:
@@ -153,7 +128,7 @@ def anchors(view: View, days: int) -> set[str]:
 
     These are the first one of each line in that time, and the last one of each volume before it.
     """
-    rows, present = newest_first(view), groups_by_volume(view)
+    rows, present = newest_first(view), {*groups_by_volume(view), *view.archives}
     first, before = dict[str, str](), dict[str, str]()
     for row in rows:
         is_recent = row.started_at_ms > rows[0].started_at_ms - days * DAY_MS
@@ -165,11 +140,19 @@ def anchors(view: View, days: int) -> set[str]:
     return {*first.values(), *before.values()}
 
 
+def has_later_wal(view: View, backup: Backup) -> bool:
+    """Return whether the repository keeps the WAL that follows this backup."""
+    if (plan := plan_of(view)) is None or plan.keep is None:
+        return True
+    first_ms = newest_first(view)[0].started_at_ms - plan.keep.daily * DAY_MS
+    return backup.started_at_ms > first_ms or backup.id in anchors(view, plan.keep.daily)
+
+
 def staying(view: View, days: int, backups: Collection[str], batches: Sequence[Batch]) -> set[str]:
     """Return the batches for these backups, for kept snapshots, and for the last `days`."""
     rows = [row for row in newest_first(view) if row.id in backups]
     kept = [snapshot for row in view.volume_sets.values() for snapshot in row.kept]
-    living = {row.stream.archive.line for row in view.volume_sets.values()}
+    living = {archive.line for archive in archives_in(view).values()}
     batches, found, starts = current(batches), set[str](), anchors(view, days)
     for row in rows:
         is_recent = row.id in starts or row.started_at_ms > rows[0].started_at_ms - days * DAY_MS

@@ -3,20 +3,20 @@
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.backup.decide.orders import daily_snapshots, next_backup_ms, next_drill_ms
 from meshswarm.features.backup.decide.rehearsals import unused_snapshots
 from meshswarm.features.backup.decide.restores import plan_drills
-from meshswarm.features.backup.decide.wal import archived_groups
 from meshswarm.features.backup.leader.backups import back_up
 from meshswarm.features.backup.leader.restores import carry_on
 from meshswarm.features.backup.leader.session import Session
-from meshswarm.features.backup.leader.shipping import keep_shipping
+from meshswarm.features.backup.leader.shipping import abandon, keep_shipping
 from meshswarm.model.backup import RestorePhase
 from meshswarm.pacing.waiting import wait_at_most
+from meshswarm.store.lookups.archives import abandoned, archived
 from meshswarm.store.lookups.backups import backup_under_way, plan_of, restores_under_way
 from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.topics.backups import BeginBackup, BeginRestores, CloseRestore
@@ -80,8 +80,7 @@ class BackupKeeper:
             due[_title_of(command)] = partial(session.propose, command)
         if (plan := plan_of(view)) is None:
             return due
-        for group in archived_groups(view):
-            due[f"the archive of {group.id}"] = partial(keep_shipping, session, group.id)
+        due |= self._shipping(view)
         if (backup := backup_under_way(view)) is not None:
             due[f"backup {backup.id}"] = partial(back_up, session, backup)
         elif (at_ms := next_backup_ms(view, plan)) is not None and at_ms <= now_ms:
@@ -89,6 +88,12 @@ class BackupKeeper:
         elif (at_ms := next_drill_ms(plan)) is not None and at_ms <= now_ms and not rows:
             due["the next drill"] = self._begin_drills
         return due
+
+    def _shipping(self, view: View) -> Iterator[tuple[str, Work]]:
+        for volume in archived(view):
+            yield f"the archive of {volume}", partial(keep_shipping, self._session, volume)
+        for row in abandoned(view):
+            yield f"ending the archive of {row.volume}", partial(abandon, self._session, row)
 
     async def _begin_drills(self) -> None:
         if drills := await asyncio.to_thread(plan_drills, self._session.view):

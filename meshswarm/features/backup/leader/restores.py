@@ -16,7 +16,6 @@ from meshswarm.features.backup.decide.trials import (
     tasks_of,
     trial_spec,
 )
-from meshswarm.features.backup.decide.wal import archived_groups
 from meshswarm.features.backup.leader.saved_service import SavedService, saved_service
 from meshswarm.features.backup.leader.session import LONGEST_S, Session
 from meshswarm.features.backup.leader.shipping import ship
@@ -52,6 +51,7 @@ from meshswarm.store.commands import (
     RemoveSecret,
     RemoveService,
 )
+from meshswarm.store.lookups.archives import archived
 from meshswarm.store.lookups.backups import spec_named, time_of_copy
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.topics.backups import AdvanceRestore, MarkOpened
@@ -118,9 +118,9 @@ async def _prepare(session: Session, row: Restore) -> None:
         async with session.pruning:
             order = evolve(order, repository=session.credentials.repository)
         lines = {part.recovery.line for part in row.parts if part.recovery}
-        for group in archived_groups(session.view):
-            if group.stream.archive.line in lines or (row.swaps and group.names[0] in row.names):
-                await ship(session, group, is_forced=True)
+        for volume, database in archived(session.view).items():
+            if database.archive.line in lines or (row.swaps and volume in row.names):
+                await ship(session, database, is_forced=True)
         specs = filter(None, (spec_named(session.view, x.rpartition(".")[0]) for x in row.slots))
         images = (images_needed(x.task)[0] for x in specs if database_of(x.task) == POSTGRES)
         order = evolve(order, image=next(images, None) if lines else None)

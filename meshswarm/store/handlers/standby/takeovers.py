@@ -28,6 +28,7 @@ from meshswarm.model.standby import (
     order_of,
 )
 from meshswarm.store.commands import LoseTask
+from meshswarm.store.handlers.archives import end_lines
 from meshswarm.store.handlers.placements import lose_task
 from meshswarm.store.handlers.standby.mirrors import has_all_writes, next_epoch
 from meshswarm.store.handlers.standby.streams import without_archive
@@ -356,8 +357,9 @@ def switch(transaction: Transaction, command: SwitchPrimary) -> Effects:
             x: Change.CREATE for snapshot in bases for x in row.names if x not in snapshot.names
         }
         after = evolve(after, changes={**after.changes, **newer})
-    if row.policy.streams and (takeover.kind is TakeoverKind.RESTORE or offer.lacks_ms != 0):
-        after = without_archive(view, after)
+    if takeover.kind is TakeoverKind.RESTORE or offer.lacks_ms != 0:
+        after = without_archive(view, after) if row.policy.streams else after
+        end_lines(transaction, row.names)
     if row.mirror is not None:
         after = evolve(after, mirror=next_epoch(view, row, row.mirror, offer))
     state = "sick" if takeover.cause else "down"

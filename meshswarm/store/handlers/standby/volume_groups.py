@@ -295,7 +295,7 @@ def _base_of(view: View, row: VolumeGroup) -> str:
     said = "a snapshot of PostgreSQL is a point in its archived WAL"
     if not is_archiving(view):
         raise Conflict(f"{said}, and backups are off", hint="meshswarm help backup")
-    if (base := newest_base(view, row)) is None:
+    if (base := newest_base(view, row.stream.archive)) is None:
         raise Conflict(f"{said}, which has no base yet", hint="meshswarm backup run")
     if failure := row.stream.archive.failure:
         raise Conflict(f"{said}, which cannot be sent: {failure}", hint="meshswarm backup run")

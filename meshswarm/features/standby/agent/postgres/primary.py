@@ -10,8 +10,9 @@ import secrets
 import shutil
 import signal
 import time
-from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -30,7 +31,7 @@ from meshswarm.features.standby.agent.postgres.containers import (
     quoted,
     write_settings,
 )
-from meshswarm.features.standby.agent.postgres.data_folder import SHUT_DOWN, digest_of
+from meshswarm.features.standby.agent.postgres.data_folder import SHUT_DOWN, DataFolder, digest_of
 from meshswarm.features.standby.agent.postgres.folders import GroupFolder
 from meshswarm.features.standby.agent.postgres.psql import (
     CARRIED,
@@ -289,15 +290,8 @@ class TaskServer:
         """Return a position after all confirmed commits, even if the server has shut down."""
         with translated(WHERE):
             data, now_ms = await self._do(self._live.data), self._agent.host.wall_ms()
-            control, forks = await self._do(data.control), await self._do(data.forks)
-        if control.state == SHUT_DOWN:
-            at, timeline = control.checkpoint, control.timeline
-            mark = Mark(position=at, flushed=at + RECORD_BYTES, timeline=timeline, at_ms=now_ms)
-            mark = evolve(mark, commits=str(control))
-        else:
-            async with self.session(is_sender=True) as psql:
-                mark = codec.structure(await psql.ask(MARK.format(name=name)), Mark)
-        return evolve(mark, forks=forks, system=control.system)
+            sender = partial(self.session, is_sender=True)
+            return await mark_of(self._containers, data, sender, name, now_ms)
 
     async def source(self, row: VolumeGroup) -> Source | None:
         """Return how to follow the server."""
@@ -331,6 +325,26 @@ class TaskServer:
         return tuple(
             plain_line(f"{text} (found: {some[0]:.100})") for text, some in texts.items() if some
         )
+
+
+async def mark_of(
+    containers: Containers,
+    data: DataFolder,
+    connect: Callable[[], AbstractAsyncContextManager[Psql]],
+    name: str,
+    now_ms: int,
+) -> Mark:
+    """Return a position after all confirmed commits, even if the server has shut down."""
+    do = containers.calls.finish
+    control, forks = await do(data.control), await do(data.forks)
+    if control.state == SHUT_DOWN:
+        at, timeline = control.checkpoint, control.timeline
+        mark = Mark(position=at, flushed=at + RECORD_BYTES, timeline=timeline, at_ms=now_ms)
+        mark = evolve(mark, commits=str(control))
+    else:
+        async with connect() as psql:
+            mark = codec.structure(await psql.ask(MARK.format(name=name)), Mark)
+    return evolve(mark, forks=forks, system=control.system)
 
 
 def has_own_rules(facts: Mapping[str, Any]) -> bool:

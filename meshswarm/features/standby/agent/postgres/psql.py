@@ -178,6 +178,20 @@ select jsonb_build_object(
 """
 """These change only with a reload, and are costly to read."""
 
+ARCHIVE_FACTS = f"""
+select jsonb_build_object(
+  'carried', (select jsonb_object_agg(name, setting) from pg_settings where name in {CARRIED}),
+  'is_standby', pg_is_in_recovery(),
+  'senders', current_setting('max_wal_senders')::int,
+  'may_alter', current_setting('allow_alter_system', true) is distinct from 'off',
+  'kept_mb', setting::int,
+  'sets_kept', source = 'command line' or exists (
+    select from pg_file_settings file where lower(file.name) = 'wal_keep_size'
+      and file.setting !~ '^0x'))
+from pg_settings where name = 'wal_keep_size'
+"""
+"""What decides whether a server without a stream can be archived."""
+
 LOOK = f"""
 select jsonb_build_object(
   'position', pg_current_wal_flush_lsn() - '0/0',

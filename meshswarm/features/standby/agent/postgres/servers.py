@@ -250,7 +250,9 @@ class PostgresServers:
         async with self.pool.used():
             if not is_primary:
                 await self._do(self.pool.finish_replacing, row.id)
-            for path in [*await self._do(unused), top / ("incoming" if is_primary else "wal")]:
+            # Release 0.6 has kept the WAL that it was sending in `wal`.
+            rests = ("wal", "incoming") if is_primary else ("wal",)
+            for path in [*await self._do(unused), *(top / name for name in rests)]:
                 await self.pool.discard(path)
 
 
