@@ -73,11 +73,13 @@ async def pool_and_engine(faults, host, lasts_ms):
         host.conditions.clear()
 
 
-async def standbys_off(faults, host, lasts_ms):
-    """Cut the power of the standbys."""
-    for row in sorted_groups(faults._world.ledger.view):
-        for standby in row.standbys:
-            faults._world.kill(standby.node_id, power=True)
+async def links(faults, host, lasts_ms):
+    """Stall the links of the host's mirror."""
+    faults._world.overlay.stalled.add(host.id)
+    try:
+        await faults._loop.sleep(lasts_ms)
+    finally:
+        faults._world.overlay.stalled.clear()
 
 
 AIMED = {
@@ -88,7 +90,7 @@ AIMED = {
     standbys.has_no_fence: (MirrorFaults.freeze, TWO),
     standbys.renews_while_seized: (pool_and_engine, TWO),
     standbys.never_promises: (MirrorFaults.lose_majority, "although the faults are harmless"),
-    standbys.reports_no_standby_problem: (standbys_off, "all is well for"),
+    standbys.reports_no_standby_problem: (links, "all is well for"),
     standbys.reports_no_outage: (MirrorFaults.power, "all is well for"),
 }
 """For each mistake that few seeds show: the fault at the primary that does, and the violation."""
@@ -103,7 +105,7 @@ def after(fault, seed):
 
         _gently = _harshly
 
-    cast = MIRRORED._replace(user=IdleUser, faults=OneFault, sizes=((3, 1),))
+    cast = MIRRORED._replace(user=IdleUser, faults=OneFault, sizes=((1, 3),))
     return run(seed, safety_ms=32_000, cast=cast).violation
 
 
