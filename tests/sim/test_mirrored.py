@@ -57,8 +57,9 @@ class IdleUser(StandbyUser):
 
 
 async def promises_then_host(faults, host, lasts_ms):
-    """Lose the standbys' promises for a while, and then cut the host off."""
-    faults._world.post.boxes[host.id].on_message = lambda sender, data: None
+    """Lose all datagrams, so that no standby is bound, and later cut the host off."""
+    for box in faults._world.post.boxes.values():
+        box.on_message = lambda sender, data: None
     await faults._loop.sleep(8_000)
     await faults.isolate(host, lasts_ms)
 
@@ -91,7 +92,7 @@ AIMED = {
     standbys.renews_while_seized: (pool_and_engine, TWO),
     standbys.never_promises: (MirrorFaults.lose_majority, "although the faults are harmless"),
     standbys.reports_no_standby_problem: (links, "all is well for"),
-    standbys.reports_no_outage: (MirrorFaults.power, "all is well for"),
+    standbys.reports_no_outage: (MirrorFaults.lose_both, "all is well for .* not answer"),
 }
 """For each mistake that few seeds show: the fault at the primary that does, and the violation."""
 
