@@ -28,7 +28,7 @@ from meshswarm.store.topics.standby import KeepSnapshot, RestoreSnapshot
 from meshswarm.store.topics.volumes import ClaimTransfer, ReportTransfer
 from tests.features.backup.test_decisions import DAY_MS, World
 from tests.features.backup.test_wal import BASE
-from tests.support.standby_world import MIRRORING, A, B, stateful
+from tests.support.standby_world import A, B, stateful
 
 HOME, DATA, MIB = "/var/lib/postgresql", "/var/lib/postgresql/data", 1 << 20
 JOINT = StandbyPolicy(is_joint=True)
@@ -47,9 +47,9 @@ def postgres(image="postgres:17", standby=JOINT, labels=None, variables=None, **
 class Shop(World):
     """PostgreSQL and uploads in one mirrored group."""
 
-    def __init__(self, db=None, nodes=MIRRORING):
+    def __init__(self, db=None):
         web = evolve(stateful("shop_web", "uploads", standby=JOINT), stack="shop")
-        super().__init__(db or postgres(), web, nodes=nodes)
+        super().__init__(db or postgres(), web)
 
     def archive(self, line="x", by=None, **fields):
         database = archives.archived(self.view)["rows"]
@@ -90,7 +90,7 @@ class Shop(World):
     ],
 )
 def test_the_volume_with_pgdata_is_archived_without_a_key(spec, volumes):
-    assert volumes == list(archives.archived(World(spec, nodes=MIRRORING).view))
+    assert volumes == list(archives.archived(World(spec).view))
 
 
 def older(node):
@@ -139,12 +139,12 @@ def test_only_the_node_with_the_data_reports_and_only_in_the_present_round():
 @pytest.mark.parametrize(("lacks_ms", "line"), [(0, "x"), (5_000, "")])
 def test_a_takeover_ends_the_line_only_if_it_loses_writes(lacks_ms, line):
     policy = StandbyPolicy(allows_loss=True, max_loss_s=600)
-    world = World(postgres(standby=policy), nodes=MIRRORING)
+    world = World(postgres(standby=policy))
     Shop.archive(world)
     if lacks_ms:
         world.lagging.add(B.id)
         world.wait(lacks_ms)
-    world.kill(MIRRORING[0])
+    world.kill(A)
     world.wait(20_000)
     world.offer(B)
     world.wait(20_000)
