@@ -1,6 +1,6 @@
 """One server has protected data, grows to three under writes, and is then lost.
 
-The stack `t` gets `standby: postgres`, and `s` has snapshots. The tests build on each other.
+The stack `t` gets `standby: postgres`, and `s` is mirrored. The tests build on each other.
 """
 
 import json
@@ -166,7 +166,4 @@ def test_it_grows_to_three_under_writes_and_then_loses_the_first(site):
     for stack, writer in writers.items():
         rows = set(map(int, site.sql(stack, "table writes", host="b")))
         lost = [write.confirmed_s for write in writer.confirmed if write.number not in rows]
-        reported_ms = site.groups()[stack].last_switch.lost_ms
-        sys.stderr.write(f"{stack} lost {len(lost)} writes; {reported_ms} ms are reported\n")
-        assert not lost or 1_000 * (lost[-1] - lost[0]) < reported_ms
-        assert stack == "s" or (0, []) == (reported_ms, lost)
+        assert (0, []) == (site.groups()[stack].last_switch.lost_ms, lost)

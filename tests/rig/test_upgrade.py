@@ -306,7 +306,7 @@ def test_it_restarts_only_converted_groups_and_loses_no_request_or_write(old_clu
 
 
 def test_snapshots_and_retained_data_open_once_the_old_pools_are_gone(old_cluster, site) -> None:
-    listing = f"find {POOLS} -maxdepth 2 -name pool.img"
+    listing = f"ls {POOLS}/*/pool.img 2>/dev/null || true"
     eventually(lambda: not any(server.run(listing) for server in site.servers.values()))
 
     def opened(service: str, kind: str, *command: str) -> str:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.actions.hosts.layout import CONFIG
+from meshswarm.actions.hosts.layout import UNIT
 from meshswarm.features.standby.agent.mirror import kernel
 from tests.rig.test_upgrade import COPIED, PSQL, Cluster, Database
 from tests.support.dev import eventually
@@ -43,8 +43,9 @@ def cluster(tmp_path: Path, device: str) -> Iterator[Cluster]:
     assert postgres.install() is None
     tree = released(tmp_path, kept.LAST_RELEASE)
     with kept.cluster(kept.LAST_RELEASE) as site, reporting(site):
-        setting = f'\n[agent]\nvolume_pool_device = "{device}"\n'
-        site["b"].run(f'echo "$1" >> {CONFIG}; systemctl restart meshswarm', setting)
+        setting = f"[Service]\nEnvironment=MESHSWARM_AGENT_VOLUME_POOL_DEVICE={device}"
+        site["b"].run(f'mkdir {UNIT}.d; echo "$1" > {UNIT}.d/own.conf', setting)
+        site["b"].run("systemctl daemon-reload; systemctl restart meshswarm")
         made = Cluster(site, tree, (COPIED, ON_DEVICE))
         eventually(partial(all_ready, site))
         made.settle(COPIED, "a")

@@ -17,6 +17,7 @@ from pathlib import Path
 from meshswarm.agent.files.files_dir import file_system_of
 from meshswarm.agent.network.programs import find
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
+from meshswarm.features.standby.agent.mirror.device import file_system_on
 from meshswarm.features.standby.agent.old_pool import btrfs
 from meshswarm.features.standby.agent.pools import system
 from meshswarm.formats.wording import size
@@ -52,7 +53,7 @@ class Storage:
         self._settings, self._engine_pid = settings, engine_pid
         self._folder = Path(settings.volume_pool_dir, f"{me.cluster_id}-{me.node_id}")
         self.root, self._file = self._folder / "pool", self._folder / "pool.img"
-        self._device, self._label = settings.volume_pool_device, f"meshswarm-{me.node_id}"
+        self._device, self._node_id = settings.volume_pool_device, me.node_id
         self.is_on_device = False
         """Whether the device is known to have this node's pool."""
         self.free_bytes = self.low_bytes = 0
@@ -91,10 +92,9 @@ class Storage:
             self.is_on_device |= self._device != "" and self._source() == self._device
             return True
         if self._device and not self.is_on_device:
-            with suppress(ChildProcessError):  # it has found no signature
-                probe = ("--probe", "-o", "export", "-sTYPE", "-sLABEL", self._device)
-                found = set((await system.run("blkid", *probe)).split())
-                self.is_on_device = {"TYPE=btrfs", f"LABEL={self._label}"} <= found
+            with suppress(OSError):  # the mirror's obstacle says what is wrong with the device
+                kind = await asyncio.to_thread(file_system_on, self._device, self._node_id)
+                self.is_on_device = kind == "btrfs"
         return self.is_on_device
 
     async def open(self) -> None:
