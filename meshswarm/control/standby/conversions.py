@@ -8,8 +8,7 @@ from meshswarm.store.lookups.volume_transfers import is_being_restored, tasks_be
 from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, NoteStopped
 
 LAST_DIFFERENCE_MS = 900_000
-"""How long the tasks may stay stopped. The primary reads each file that has changed, and a busy
-database changes most of its files."""
+"""How long the tasks may stay stopped. The primary looks at each file, and copies what differs."""
 
 
 def plan_conversion(state: PassState, row: VolumeGroup, conversion: Conversion) -> None:

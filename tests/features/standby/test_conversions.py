@@ -10,8 +10,10 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict
 from meshswarm.features.standby.agent.old_pool import conversions, trees
+from meshswarm.features.standby.agent.old_pool.groups import leave_old_pool
+from meshswarm.features.standby.agent.pools.retained import retained_in
 from meshswarm.features.standby.mirror.frames import image_name
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.standby import Mirroring, Standby, VolumeGroup
 from meshswarm.store.topics.standby import KeepSnapshot
 from tests.features.standby import test_btrfs_pool
 from tests.support.btrfs_pools import GROUP, MIB, sh
@@ -27,7 +29,9 @@ host = test_btrfs_pool.host
 
 def change(folder, random):
     """Change one entry as a program might, and perhaps hide that from its time."""
-    path, other = (folder / random.choice("abcde") for _ in range(2))
+    inner = (path for path in folder.iterdir() if path.is_dir(follow_symlinks=False))
+    folders = [folder, folder, *sorted(inner)]
+    path, other = (random.choice(folders) / random.choice("abcde") for _ in range(2))
     is_file = path.is_file() and not path.is_symlink()
     if is_file and random.random() < 0.7:
         before, offset = path.stat(), random.randrange(300_000)
@@ -44,11 +48,14 @@ def change(folder, random):
     makers += [lambda: path.symlink_to(other.name), lambda: (path / "inner").mkdir(parents=True)]
     if other.is_file() and not other.is_symlink():
         makers += [lambda: path.hardlink_to(other), lambda: other.rename(path)] * 2
+    if other.is_dir(follow_symlinks=False) and not path.is_relative_to(other):
+        makers += [lambda: other.rename(path)] * 3
     random.choice(makers)()
 
 
 @pytest.mark.parametrize("seed", sampled([1, *range(2, 30)]))
-async def test_each_pass_makes_the_copy_equal_with_or_without_the_previous_tree(host, seed):
+async def test_each_pass_makes_the_copy_equal(host, seed, monkeypatch):
+    monkeypatch.setattr(trees, "WRITE_NS", 0)
     pool, random, target = await host.primary(), Random(seed), host.folder / "copy"
     target.mkdir()
     previous = None
@@ -57,9 +64,9 @@ async def test_each_pass_makes_the_copy_equal_with_or_without_the_previous_tree(
             change(host.data(pool), random)
         await pool.snapshot(GROUP, f"kept-{number}-0")
         source = pool.data_of(GROUP, f"kept-{number}-0")
-        top = trees.trees_of(source, target, previous if random.random() < 0.8 else None)
-        trees.copy(top)
-        assert "" == trees.difference(top._replace(previous=None))
+        top = trees.Entry(source, target, previous if random.random() < 0.8 else None)
+        trees.copy(top, trees.changed(top))
+        assert "" == trees.difference(top, trees.changed(top._replace(previous=None)))
         assert content_of(source / "volumes") == content_of(target / "volumes")
         previous = source
 
@@ -83,13 +90,15 @@ def test_the_comparison_names_a_difference(tmp_path, kind):
     (source := tmp_path / "source/data").mkdir(parents=True)
     (target := tmp_path / "target/data").mkdir(parents=True)
     fill(source)
-    trees.copy(top := trees.trees_of(source.parent, target.parent, None))
+    os.setxattr(source / "big", "user.rsync.%stat", b"100644 0,0 1:1")
+    top = trees.Entry(source.parent, target.parent, None)
+    trees.copy(top, names := trees.changed(top))
     assert facts_of(source) == facts_of(target)
 
     DAMAGES[kind](target / "hard")
     for path in (target, target / "hard"):
         os.utime(path, ns=(0, source.stat().st_mtime_ns))
-    assert trees.difference(top).endswith(f"differs in its {kind}")
+    assert trees.difference(top, names).endswith(f"differs in its {kind}")
 
 
 async def node_with_table(host, size, **settings):
@@ -176,3 +185,32 @@ async def test_retained_data_stays_for_an_unconverted_group_and_keeps_its_label(
     (name,) = await node.convert_retained()
     assert "keepme" == (node.mirrors.root / "asides" / name / "snapshot-label").read_text()
     assert [] == await node.convert_retained()
+
+
+@pytest.mark.parametrize("stops", [0, 1], ids=["from the start", "just before the stop"])
+async def test_a_container_that_is_no_task_ends_the_conversion_in_time(host, monkeypatch, stops):
+    monkeypatch.setattr(conversions, "AGAIN_S", 0)
+    node = await node_with_table(host, MIB)
+    if not stops:
+        host.shell("true")
+    await node.convert(before_stop=lambda: host.shell("true"))
+
+    assert (None, stops) == (node.row.mirror, node.stops)
+    assert "which is not a task" in node.row.failure
+    assert b"table\n" == host.shell("ls /data")
+
+
+async def test_a_standby_retains_its_old_copy_if_the_primary_is_lost_before_its_first_sync(host):
+    pool, mirrors = await host.primary(), host.mirrors()
+    await pool.snapshot(GROUP, "1-4-1000")
+    await pool.retire(GROUP, keeps=False)
+    mirror, standbys = Mirroring(converted_epoch=1), (Standby(node_id="a"),)
+    row = VolumeGroup(id=GROUP, names=(host.name,), primary="b", mirror=mirror, standbys=standbys)
+
+    async def left_by(**fields):
+        await leave_old_pool("a", pool, mirrors, evolve(row, **fields))
+        retained = [(x.group_id, x.at_ms, x.volumes) for x in retained_in(pool.root / "asides")]
+        return (await pool.contents(GROUP)).snapshots, retained
+
+    assert ({"1-4-1000"}, []) == await left_by()
+    assert (set(), [(GROUP, 1000, (host.name,))]) == await left_by(names=(), standbys=())

@@ -248,6 +248,12 @@ class BtrfsPool(GroupVolumes):
             else:
                 await self.discard(folder / "live")
 
+    async def check_only_tasks(self, group_id: str) -> None:
+        """Raise `Conflict` if a container that is not a task has one of the group's volumes."""
+        async with self.used():
+            for name in await self._do(names_in, self.root / "sets" / group_id / "live/volumes"):
+                await self._do(self._engine.tasks_with, name)
+
     def _in_place(self) -> AbstractAsyncContextManager[None]:
         return self.used()
 

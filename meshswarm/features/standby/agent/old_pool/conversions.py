@@ -10,11 +10,13 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from attrs import Factory, define, evolve
 
+from meshswarm.control.standby.conversions import LAST_DIFFERENCE_MS
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.features.standby.agent.mirrored.mirrors import Mirrors
 from meshswarm.features.standby.agent.old_pool.interface import Filler, OldPool
 from meshswarm.features.standby.agent.pools.set_up import data_gone
 from meshswarm.features.standby.mirror.interface import Roles
+from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
 from meshswarm.model.standby import Conversion, TakeoverKind, VolumeGroup
 from meshswarm.store.topics.standby import ReportConversion
@@ -99,17 +101,19 @@ class Conversions:
         """Copy one state of the data into the image. Return False if none is due."""
         progress.positions |= conversion.positions
         due = [x.name for x in row.kept if x.is_taken and x.name not in progress.positions]
+        if due:
+            progress.passes = 0
         if (takeover := row.takeover) is not None:
             is_due = takeover.kind is TakeoverKind.CONVERSION and takeover.is_stopped
             # A long pass would keep the tasks stopped, so the report lets them run meanwhile.
-            if not is_due or due or progress.takeover == takeover.number or not progress.passes:
+            if not is_due or progress.takeover == takeover.number or not progress.passes:
                 return False
-            await self._pool.check_unused(row.volumes)
+            for name in sorted(row.volumes):  # no container can reach the old data any more
+                await self._pool.hide(row.id, name)
             await self._open(row, progress)
             await self._filler.fill(row.id, None, is_quick=True)
             progress.takeover = takeover.number
         elif due:
-            progress.passes = 0
             await self._open(row, progress)
             await self._filler.fill(row.id, due[0])
             progress.positions[due[0]] = await self._mirrors.snapshot(row.id)
@@ -118,8 +122,11 @@ class Conversions:
             began_ms = self._boot_ms()
             await self._filler.fill(row.id, None, is_quick=progress.passes > 0)
             progress.passed_ms = self._boot_ms()
-            is_quick = progress.passed_ms - began_ms < QUICK_MS
-            progress.passes += MOST_PASSES if is_quick else 1
+            took_ms = progress.passed_ms - began_ms
+            progress.passes += MOST_PASSES if took_ms < QUICK_MS else 1
+            if _is_copied(progress) and took_ms > LAST_DIFFERENCE_MS // 2:
+                hint = "convert it while the app writes less, or is stopped"
+                raise Conflict(f"its tasks would have to stop for {span(took_ms)}", hint=hint)
         else:
             return False
         return True

@@ -40,6 +40,7 @@ class ImageFiller:
 
     async def fill(self, group_id: str, snapshot: str | None, *, is_quick: bool = False) -> None:
         """Make the image equal to a snapshot, or else to the live data, durably. Compare them."""
+        await self._pool.check_only_tasks(group_id)
         source = self._pool.root / "sets" / group_id / "live"
         if snapshot is not None:
             source = self._pool.data_of(group_id, snapshot)
@@ -86,14 +87,24 @@ class ImageFiller:
             folder = self._pool.root / "asides"
             found = await asyncio.to_thread(retained_in, folder)
             parts = [part for part in found if part.group_id not in staying]
+            failures = []
             try:
                 for part in sorted(parts, key=lambda part: (part.group_id, part.at_ms)):
-                    await self._mirrors.create(FOR_RETAINED)
-                    await self._mirrors.tell(FOR_RETAINED, alone(self._me, 1))
-                    await self._fill(FOR_RETAINED, folder / part.id)
-                    await self._mirrors.retain_as(FOR_RETAINED, part.id)
-                    await self._pool.discard(folder / part.id)
-                    yield Chunk(part.id)
+                    try:
+                        await self._convert_part(folder / part.id)
+                    except Conflict as error:
+                        failures.append(error)
+                    else:
+                        yield Chunk(part.id)
             finally:
                 await self.forget(FOR_RETAINED)
                 await self._mirrors.close(FOR_RETAINED, deletes=True)
+        if failures:
+            raise failures[0]
+
+    async def _convert_part(self, folder: Path) -> None:
+        await self._mirrors.create(FOR_RETAINED)
+        await self._mirrors.tell(FOR_RETAINED, alone(self._me, 1))
+        await self._fill(FOR_RETAINED, folder)
+        await self._mirrors.retain_as(FOR_RETAINED, folder.name)
+        await self._pool.discard(folder)

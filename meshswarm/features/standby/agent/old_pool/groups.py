@@ -18,13 +18,16 @@ from meshswarm.features.standby.agent.old_pool.interface import OldPool
 from meshswarm.features.standby.agent.pools.set_up import AHEAD, set_up
 from meshswarm.features.standby.agent.promises import Promises
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import CopyState, VolumeGroup
+from meshswarm.model.standby import CopyState, TakeoverKind, VolumeGroup, order_of
 from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.store.topics.standby import ReportPrimary, ReportStandby
 
 log = logging.getLogger(__name__)
 
 NOT_COPIED = "it gets no writes until `meshswarm cluster upgrade` has converted its volume group"
+
+LAST_COPY = "the standby's last copy before the conversion"
+"""The label of an old copy that is retained, because the primary was lost before its first sync."""
 
 
 class OldPrimaries:
@@ -34,19 +37,25 @@ class OldPrimaries:
         self._me, self._pool, self._mirrors = me, pool, mirrors
         self.prepared: dict[str, int] = {}
         """The revision of each group whose volumes this process has seen in place."""
+        self._takeovers: dict[str, int] = {}
+        """The number of each group's last takeover. That of a conversion hides the volumes."""
         self._imageless: set[str] = set()
         """The groups that are known to have no image from a conversion that was given up."""
 
     def forget(self, group_id: str) -> None:
         """Forget a volume group that this node no longer owns."""
         self.prepared.pop(group_id, None)
+        self._takeovers.pop(group_id, None)
         self._imageless.discard(group_id)
 
     async def work(self, row: VolumeGroup) -> ReportPrimary | None:
         """Do what the row asks of its primary. Return the report, unless the row has it."""
-        if self.prepared.get(row.id) != row.revision:
+        is_hidden = row.takeover and row.takeover.kind is TakeoverKind.CONVERSION and row.is_ready
+        if is_hidden or self._takeovers.get(row.id) != row.takeovers:
+            self.prepared.pop(row.id, None)
+        if not is_hidden and self.prepared.get(row.id) != row.revision:
             await set_up(self._pool, row)
-            self.prepared[row.id] = row.revision
+            self.prepared[row.id], self._takeovers[row.id] = row.revision, row.takeovers
         found = await self._pool.contents(row.id)
         due = [snapshot.name for snapshot in row.kept if not snapshot.is_taken]
         for name in (name for name in due if name not in found.snapshots):
@@ -127,9 +136,13 @@ async def leave_old_pool(me: NodeId, pool: OldPool, mirrors: Mirrors, row: Volum
             has_image = (await mirrors.look(row.id)).mirror.data_epoch >= found.epoch
             is_converted = has_image and found.epoch == row.mirror.converted_epoch
             await pool.retire(row.id, keeps=not is_converted and found.epoch != row.spare_epoch)
-        elif not found.snapshots or _is_last_resort(me, mirrors, row):
+        elif not found.snapshots:
             return
-        await _remove(pool, row, found.snapshots)
+        is_abandoned = row.is_ended and row.spare_epoch != row.epoch
+        if (row.is_lost or is_abandoned) and not row.synchronous and found.epoch is None:
+            await pool.retain(row.id, max(found.snapshots, key=order_of), LAST_COPY)
+        if found.epoch is not None or not _is_last_resort(me, mirrors, row):
+            await _remove(pool, row, found.snapshots)
     except MeshswarmError as error:
         if is_first:
             raise

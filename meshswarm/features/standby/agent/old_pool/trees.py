@@ -4,11 +4,12 @@
 
 `rsync` copies names, attributes and new files. Files that the target has already are patched in
 place before, so they share their other blocks with the image's snapshots. If the target equals the
-tree `--previous`, only the blocks that this tree does not share with the source are read.
+tree `--previous`, only the entries and blocks in which that tree differs from the source are read.
 """
 
 import argparse
 import os
+import shutil
 import stat
 import subprocess
 import sys
@@ -19,7 +20,7 @@ from typing import NamedTuple
 from meshswarm.features.standby.agent.mirror import kernel
 from meshswarm.features.standby.agent.pools import system
 
-OWN_NAMES = ("epoch", "lost+found", "scratch")
+OWN_NAMES = frozenset({"epoch", "lost+found", "scratch"})
 """The entries at the top of a tree that belong to its pool."""
 
 PIECE_BYTES, BLOCK_BYTES = 1 << 20, 16 << 10
@@ -31,39 +32,67 @@ Range = tuple[int, int]
 """An offset and a length."""
 
 
-class Trees(NamedTuple):
+class Entry(NamedTuple):
     """One path in the three trees. No program changes `source` or `previous`."""
 
     source: Path
     target: Path
     previous: Path | None
-    settled_ns: int
-    """A file that was last changed before this time had no open write in either snapshot."""
-
-    def below(self, name: str) -> Trees:
-        """Return the entry of this name. A link in the previous tree is never followed."""
-        is_folder = self.previous is not None and _is(stat.S_IFDIR, self.previous)
-        previous = self.previous / name if self.previous and is_folder else None
-        return Trees(self.source / name, self.target / name, previous, self.settled_ns)
-
-    def earlier(self) -> Path | None:
-        """Return the previous state of the source's file; None if the file is new."""
-        if self.previous is None or not _is(stat.S_IFREG, self.previous):
-            return None
-        return self.previous if self.previous.lstat().st_ino == self.source.lstat().st_ino else None
+    """None unless the previous tree has the same file, in an earlier state."""
 
     def changes(self) -> list[Range]:
-        """Return the ranges in which the source's file may differ from the previous state."""
-        if (earlier := self.earlier()) is None:
+        """Return the ranges in which the target's file may differ from the source's."""
+        if self.previous is None:
             return [*_data_of(self.source), *_data_of(self.target)]
-        if earlier.lstat().st_ctime_ns == self.source.lstat().st_ctime_ns < self.settled_ns:
-            return []
-        with earlier.open("rb") as old, self.source.open("rb") as new:
+        with self.previous.open("rb") as old, self.source.open("rb") as new:
             return list(kernel.unshared(old.fileno(), new.fileno()))
 
+    def below(self, name: str, has_previous: bool) -> Entry:
+        """Return the entry at this relative path."""
+        previous = self.previous / name if self.previous and has_previous else None
+        return Entry(self.source / name, self.target / name, previous)
 
-def _is(kind: int, path: Path) -> bool:
-    return os.path.lexists(path) and stat.S_IFMT(path.lstat().st_mode) == kind
+
+Changed = dict[str, bool]
+"""Relative paths, each after its folder, and whether the previous tree has the same file."""
+
+
+def changed(top: Entry) -> Changed:
+    """Return the entries in which the source may differ from the previous tree.
+
+    This is the only work for each file that has not changed, so it creates no `Path`.
+    """
+    # The folder around a snapshot was made just before it.
+    taken_ns = min(tree.parent.stat().st_ctime_ns for tree in (top.source, top.previous) if tree)
+    found: Changed = {}
+    waiting = [(name, top.previous is not None) for name in _names(top.source) - OWN_NAMES]
+    while waiting:
+        name, may_be_old = waiting.pop()
+        now = os.lstat(f"{top.source}/{name}")
+        old = _stat(f"{top.previous}/{name}") if may_be_old else None
+        is_old = old is not None and _identity(old) == _identity(now)
+        is_settled = old is not None and old.st_ctime_ns == now.st_ctime_ns < taken_ns - WRITE_NS
+        # rsync keeps a hard link only if it gets both names. On btrfs, a folder has one link.
+        if not (is_old and is_settled and now.st_nlink == 1):
+            found[name] = is_old
+        if stat.S_ISDIR(now.st_mode):
+            waiting += ((f"{name}/{inner}", is_old) for inner in _names(f"{top.source}/{name}"))
+    return found
+
+
+def _stat(path: Path | str) -> os.stat_result | None:
+    try:
+        return os.lstat(path)
+    except FileNotFoundError, NotADirectoryError:
+        return None
+
+
+def _identity(facts: os.stat_result) -> tuple[int, int]:
+    return facts.st_ino, stat.S_IFMT(facts.st_mode)
+
+
+def _names(folder: Path | str) -> set[str]:
+    return set(os.listdir(folder))
 
 
 def _data_of(path: Path) -> list[Range]:
@@ -72,20 +101,7 @@ def _data_of(path: Path) -> list[Range]:
         return [(extent.start, extent.end - extent.start) for extent in found]
 
 
-def _walk(top: Trees) -> Iterator[Trees]:
-    """Yield each entry of the source. Folders are entered only if the target has them too."""
-    waiting = [top.below(name) for name in _names(top.source, is_top=True)]
-    while waiting:
-        yield (entry := waiting.pop())
-        if _is(stat.S_IFDIR, entry.source) and _is(stat.S_IFDIR, entry.target):
-            waiting += map(entry.below, _names(entry.source))
-
-
-def _names(folder: Path, *, is_top: bool = False) -> set[str]:
-    return {path.name for path in folder.iterdir()}.difference(OWN_NAMES if is_top else ())
-
-
-def _differences(entry: Trees, ranges: list[Range]) -> Iterator[tuple[int, bytes]]:
+def _differences(entry: Entry, ranges: list[Range]) -> Iterator[tuple[int, bytes]]:
     """Yield the offset and the source's bytes of each block in which the two files differ."""
     with entry.source.open("rb") as source, entry.target.open("rb") as target:
         # The comparison reads the image, and not the cache.
@@ -107,29 +123,47 @@ def _pieces(ranges: list[Range]) -> Iterator[Range]:
         end = max(end, offset + length)
 
 
-def copy(top: Trees) -> None:
-    """Make the target equal to the source, durably."""
+def copy(top: Entry, names: Changed) -> None:
+    """Make these entries of the target equal to those of the source, durably."""
     with system.opened(top.target) as watched:
-        for entry in _walk(top):
-            if _is(stat.S_IFREG, entry.source) and _is(stat.S_IFREG, entry.target):
-                _patch(entry)
-        options = ["-aHAXS", "--numeric-ids", "--delete", "--modify-window=-1"]
+        for name in _names(top.target) - _names(top.source) - OWN_NAMES:
+            _remove(top.target / name)
+        for name, has_previous in names.items():
+            _prepare(top.below(name, has_previous))
+        system.sync(watched)
+        options = ["-aHAXXS", "--numeric-ids", "--modify-window=-1", "--from0", "--files-from=-"]
         options += ["--filter=-x btrfs.*", "--filter=-x system.*"]  # -A copies the ACLs
-        options += [f"--exclude=/{name}" for name in OWN_NAMES]
-        system.sync(watched)
-        dies_too = ["setpriv", "--pdeathsig", "KILL"]
-        subprocess.run([*dies_too, "rsync", *options, f"{top.source}/", top.target], check=True)
+        command = ["setpriv", "--pdeathsig", "KILL", "rsync", *options, top.source, top.target]
+        subprocess.run(command, input=b"\0".join(map(os.fsencode, names)), check=True)
         system.sync(watched)
 
 
-def _patch(entry: Trees) -> None:
+def _prepare(entry: Entry) -> None:
+    """Remove what the source no longer has, and patch a file that the target has."""
+    wanted, found = entry.source.lstat(), _stat(entry.target)
+    if found is None:
+        return
+    # The other names of a file that was replaced may no longer be those of the same file.
+    is_shared = entry.previous is None and found.st_nlink > 1 and not stat.S_ISDIR(found.st_mode)
+    if is_shared or stat.S_IFMT(wanted.st_mode) != stat.S_IFMT(found.st_mode):
+        _remove(entry.target)
+    elif stat.S_ISDIR(wanted.st_mode):
+        for name in _names(entry.target) - _names(entry.source):
+            _remove(entry.target / name)
+    elif stat.S_ISREG(wanted.st_mode):
+        _patch(entry, wanted)
+
+
+def _remove(path: Path) -> None:
+    if path.is_dir(follow_symlinks=False):
+        shutil.rmtree(path)
+    else:
+        path.unlink()
+
+
+def _patch(entry: Entry, wanted: os.stat_result) -> None:
     """Give the target's file the source's bytes and time, so that rsync does not replace it."""
-    wanted = entry.source.lstat()
-    if entry.earlier() is None and entry.target.lstat().st_nlink > 1:
-        entry.target.unlink()  # its other names may no longer be those of the same file
-        return
-    if not (ranges := entry.changes()) and entry.target.lstat().st_size == wanted.st_size:
-        return
+    ranges = entry.changes()
     with entry.target.open("r+b") as target:
         target.truncate(wanted.st_size)
         for offset, block in _differences(entry, ranges):
@@ -138,18 +172,17 @@ def _patch(entry: Trees) -> None:
     os.utime(entry.target, ns=(wanted.st_atime_ns, wanted.st_mtime_ns))
 
 
-def difference(top: Trees) -> str:
-    """Return the first difference between the source and the target; "" if they are equal."""
-    if _names(top.source, is_top=True) != _names(top.target, is_top=True):
-        return "the copy has other folders"
-    for entry in _walk(top):
+def difference(top: Entry, names: Changed) -> str:
+    """Return the first difference in these entries; "" if the target equals the source in them."""
+    for name, has_previous in names.items():
+        entry = top.below(name, has_previous)
         wanted, found = _facts(entry.source), _facts(entry.target)
         kinds = [kind for kind in wanted if wanted[kind] != found.get(kind)]
-        ranges = entry.changes() if not kinds and _is(stat.S_IFREG, entry.source) else []
-        if ranges and any(_differences(entry, ranges)):
+        is_file = entry.source.is_file(follow_symlinks=False)
+        if not kinds and is_file and any(_differences(entry, entry.changes())):
             kinds = ["content"]
         if kinds:
-            return f"the copy of {entry.source.relative_to(top.source)} differs in its {kinds[0]}"
+            return f"the copy of {name} differs in its {kinds[0]}"
     return ""
 
 
@@ -173,12 +206,6 @@ def _facts(path: Path) -> dict[str, object]:
     return found | {"hard links": facts.st_nlink, "size or target": content}
 
 
-def trees_of(source: Path, target: Path, previous: Path | None) -> Trees:
-    """Return the tops of the trees. The folder around a snapshot was made just before it."""
-    taken_ns = min(tree.parent.stat().st_ctime_ns for tree in (source, previous or source))
-    return Trees(source, target, previous, taken_ns - WRITE_NS)
-
-
 def main() -> None:
     """Copy and compare. Exit with a sentence if either fails."""
     parser = argparse.ArgumentParser()
@@ -188,8 +215,11 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true")
     given = parser.parse_args()
     try:
-        copy(top := trees_of(given.source, given.target, given.previous))
-        sys.exit(difference(top if given.quick else top._replace(previous=None)) or 0)
+        top = Entry(given.source, given.target, given.previous)
+        copy(top, names := changed(top))
+        if not given.quick and top.previous:
+            names = changed(top._replace(previous=None))
+        sys.exit(difference(top, names) or 0)
     except subprocess.CalledProcessError as error:  # rsync has said why
         sys.exit(error.returncode)
     except OSError as error:

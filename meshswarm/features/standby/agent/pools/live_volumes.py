@@ -215,6 +215,10 @@ class PoolEngine(VolumeEngine):
     def ended_tasks(self, name: str) -> list[str]:
         """Return the containers with the volume. Raise unless all are ended tasks."""
         self.check_unused(name)
+        return self.tasks_with(name)
+
+    def tasks_with(self, name: str) -> list[str]:
+        """Return the containers with the volume. Raise `Conflict` unless all are tasks."""
         found, cluster = self.containers({"volume": [name]}), f"{PREFIX}cluster"
         for container in found:
             if (container.get("Labels") or {}).get(cluster) != self.own_labels[cluster]:

@@ -11,6 +11,7 @@ from pathlib import Path
 from attrs import evolve
 
 from meshswarm.features.standby.agent.pools import system
+from meshswarm.model.standby import KEPT_PREFIX
 from meshswarm.model.standby_messages import RetainedData
 
 MOST_FILES = 100_000
@@ -22,8 +23,9 @@ _ID = re.compile(r"(.+?)(\.kept-[0-9]+)?\.([0-9]+)\.([0-9]+)")
 
 
 def id_of_snapshot(group_id: str, name: str) -> str:
-    """Return the name of the folder that retains a kept snapshot."""
+    """Return the name of the folder that retains a snapshot."""
     head, _, taken_ms = name.rpartition("-")
+    head = head if name.startswith(KEPT_PREFIX) else f"{KEPT_PREFIX}0"
     return f"{group_id}.{head}.0.{taken_ms}"
 
 
@@ -52,6 +54,7 @@ def _described(path: Path) -> RetainedData | None:
     )
     sizes, written_ms = _measured(path / "volumes")
     size_bytes = None if written_ms is None else sum(sizes.values())
+    written_ms = written_ms and min(written_ms, retained.at_ms)  # a conversion renews each ctime
     return evolve(retained, sizes=sizes, size_bytes=size_bytes, written_ms=written_ms)
 
 
