@@ -248,7 +248,7 @@ OTHER_NAMES = {
     **{f"{group} rollback": "rollback" for group in ("service", "stack")},
     "volume aside": "backup ls",
     "volume backups": "backup ls",
-    "volume restore": "backup restore",
+    "volume restore": "backup restore --volume-only",
 }
 """The hidden commands, each with the command that the manual teaches in its place."""
 

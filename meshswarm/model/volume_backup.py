@@ -107,7 +107,5 @@ def name_parts(name: object) -> tuple[str, str, int]:
     """
     found = BACKUP_NAME.fullmatch(name) if isinstance(name, str) else None
     if found is None:
-        raise Invalid(
-            f"{name!r:.100} is not the name of a kept backup", hint="meshswarm volume backups ls"
-        )
+        raise Invalid(f"{name!r:.100} is not the name of a kept backup", hint="meshswarm backup ls")
     return found[1], found[2], int(found[3])

@@ -12,7 +12,7 @@ from meshswarm.ids import NodeId, Version
 WORK, DESCRIBE, SEND = "transfer.work", "transfer.describe", "transfer.send"
 """The agents' methods. The leader calls the first, and a move's target calls the others."""
 
-RETAINED_NAME = re.compile(r"(.+)\.before-(?:[a-z0-9]+-[0-9]+|[0-9a-f]{12})")
+RETAINED_NAME = re.compile(r"(.+)\.before-[a-z0-9]+-[0-9]+")
 """The names that `retained_name` gives, for the attempt of a restore or for an upload."""
 
 BEGUN = "-begun"

@@ -45,7 +45,7 @@ from meshswarm.store.topics.standby import (
     ShapeVolumeGroup,
     SwitchPrimary,
 )
-from meshswarm.store.topics.volumes import BeginTransfer, HoldVolumes
+from meshswarm.store.topics.volumes import HoldVolumes
 from meshswarm.store.versions import Behind
 from meshswarm.store.view import Table
 
@@ -97,9 +97,8 @@ NEWS |= News(
     attributes={RemoveStack: frozenset({"keeps_revisions"}), Stack: frozenset({"outlives_parts"})}
 )
 
-# Nodes retain the unnamed volumes of removed services, and what `volume restore` replaces.
+# Nodes retain the unnamed volumes of removed services.
 NEWS |= News(attributes=dict.fromkeys((HeldVolumes, HoldVolumes), frozenset({"unnamed_removed"})))
-NEWS |= News(attributes={BeginTransfer: frozenset({"retains"})})
 
 # Daily snapshots.
 NEWS |= News(attributes=dict.fromkeys((KeptSnapshot, KeepSnapshot), frozenset({"is_daily"})))

@@ -9,7 +9,6 @@ from attrs import evolve
 from meshswarm.cli.disks import pruning
 from meshswarm.cli.disks.pruning import unused
 from meshswarm.cli.disks.volume_copies import ClusterVolumes
-from meshswarm.cli.volume_backups.commands import left_on
 from meshswarm.cluster.agents.node_method import NodeCall
 from meshswarm.errors import Conflict, Denied, MeshswarmError, NotFound
 from meshswarm.features.volume_transfers.decide import holder_of
@@ -207,11 +206,6 @@ def test_a_slot_from_the_list_is_not_taken_for_a_volume() -> None:
         with pytest.raises(NotFound, match="is a slot") as refusal:
             find(view, "gone.1")
         assert refusal.value.hint == "name one of its volumes: data, dumps"
-
-
-def test_a_restore_knows_which_volumes_are_left_on_the_lost_node() -> None:
-    view = held(two_nodes(), "data", "dumps")
-    assert (left_on(view, N1, "data"), left_on(view, N1, "other")) == (["dumps"], [])
 
 
 def test_only_yes_agrees(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -222,14 +222,48 @@ def test_every_file_that_the_product_writes_is_restored(site, tmp_path):
     for name in ("evening", "noon", "night"):
         site.must("restore", "s_db", tmp_path / name, "--yes")
         assert [name] == site.inside("s_db", "cat /data/rows")
-    site.dev.run("volume", "restore", "s_rows", str(tmp_path / "evening"), "--force")
-    eventually(lambda: site.hosts.running("s_db"))
-    assert ["evening"] == site.inside("s_db", "cat /data/rows")
 
     assert ["evening"] == site.opened("t_db", "cat /data/rows", replaced["name"])
     assert ("before a restore", None) == (replaced["reason"], replaced["expires_at"])
     site.must("rm", replaced["name"], site.newest("s_db", "replaced")["name"], "--yes")
     assert [] == site.dev.rows("volume", "aside", "ls")
+
+
+def from_a_file(site, volume, folder):
+    site.dev.run("volume", "backup", volume, file := str(folder / "old.tar"))
+    return "restore", volume, file, "--force"
+
+
+def from_a_kept_file(site, volume, _):
+    site.dev.run("job", "run", f"{volume}-backup")
+    return "restore", volume, site.dev.rows("volume", "backups", "ls")[-1]["name"], "--force"
+
+
+def from_a_snapshot(site, volume, _):
+    (created,) = site.dev.rows("volume", "snapshot", "create", volume)
+    return "snapshot", "restore", volume, created["name"], "--yes"
+
+
+@pytest.mark.parametrize(
+    ("service", "volume", "save"),
+    [
+        ("s_db", "s_rows", from_a_file),
+        ("t_db", "t_rows", from_a_snapshot),
+        pytest.param("t_db", "t_rows", from_a_file, marks=pytest.mark.long),
+        pytest.param("t_files", "t_uploads", from_a_kept_file, marks=pytest.mark.long),
+    ],
+)
+def test_each_spelling_retains_what_it_replaces(site, tmp_path, service, volume, save):
+    site.inside(service, "echo old > /data/age")
+    spelling = save(site, volume, tmp_path)
+    site.inside(service, "echo new > /data/age")
+
+    site.dev.run("volume", *spelling)
+    eventually(lambda: site.hosts.running(service))
+    assert ["old"] == site.inside(service, "cat /data/age")
+
+    site.must("restore", volume, site.newest(volume, "replaced")["name"], "--yes")
+    assert ["new"] == site.inside(service, "cat /data/age")
 
 
 def test_a_kept_file_goes_into_a_new_volume(site):

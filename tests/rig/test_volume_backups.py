@@ -89,8 +89,6 @@ def test_only_a_sound_backup_replaces_data_and_only_with_force(
     assert inside(hosts, look) == saved
     assert container(hosts) != first
     (replaced,) = (row for row in dev.rows("backup", "ls", "t_data") if row["kind"] == "replaced")
-    dev.run("backup", "restore", "t_data", replaced["name"], "--to", str(old := tmp_path / "o.tar"))
-    assert subprocess.check_output(["tar", "-xOf", old, "./live"]) == b"two\n"
     dev.run("backup", "rm", replaced["name"], "--yes")
     eventually(lambda: hosts.engines["a"].docker("volume", "ls", "-q").split() == ["t_data"])
 
@@ -110,6 +108,8 @@ def test_a_backup_of_stopped_tasks_goes_through_pipes_to_a_new_volume(
 def test_failed_backups_are_events_and_rotate_nothing_out(hosts: Fleet, dev: Dev) -> None:
     dev.run("job", "run", JOB)
     good = kept(dev)
+    fetched = piped(dev, b"", "backups", "get", *good).stdout
+    assert fetched == Path(dev.rows("volume", "backups", "ls")[0]["path"]).read_bytes()
     inside(hosts, "rm /data/live")
     assert dev.try_("job", "run", JOB).returncode == 1
     assert kept(dev) == good
@@ -148,3 +148,5 @@ def test_a_backup_survives_its_leader_and_is_restored_after_the_loss_of_the_node
     assert "--node" in dev.try_("volume", "restore", "t_data", name).stderr
     dev.run("volume", "restore", "t_data", name, "--node", "c")
     assert inside(hosts, "cat /data/dump", "c") == "last"
+    dev.run("volume", "backups", "rm", name)
+    assert [] == kept(dev)

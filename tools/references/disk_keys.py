@@ -2,8 +2,7 @@
 
 from meshswarm.cli.disks.pruning import Finding
 from meshswarm.cli.disks.volume_copies import ClusterVolumes
-from meshswarm.cli.volumes.retained_data import retained_row
-from meshswarm.cli.volumes.standby import snapshot_row
+from meshswarm.cli.volumes.spellings import retained_row, snapshot_row
 from tools.references.source import keys_of
 
 _PLACE = {

@@ -1,13 +1,13 @@
 """The meanings of the keys in `volume backups ls -o json`."""
 
-from meshswarm.cli.volume_backups import saving
+from meshswarm.cli.volumes.spellings import file_row
 from tools.references.source import keys_of
 
 SECTIONS = (
     (
         "Kept backup",
         "`volume backups ls`",
-        keys_of(saving.backup_row),
+        keys_of(file_row),
         {
             "name": "The name for `volume restore`: volume, time, and number of the run",
             "volume": "The saved volume",

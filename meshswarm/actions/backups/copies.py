@@ -17,6 +17,7 @@ from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.backup.decide.copies import (
     Copy,
     all_copies,
+    all_snapshots,
     copy_named,
     data_with_copies,
     services_of,
@@ -37,6 +38,7 @@ from meshswarm.model.standby_messages import (
     RetainedOrder,
 )
 from meshswarm.model.volume_backup import KeptBackup
+from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.lookups.streams import has_pool
@@ -81,6 +83,16 @@ async def gathered(
     )
 
 
+async def of_kind(
+    client: Client, view: View, kind: OriginKind | None, tell: Tell = ignore
+) -> list[Copy]:
+    """Return the copies that lie in this kind of place, or all copies; the newest first."""
+    if kind is OriginKind.SNAPSHOT:
+        return all_snapshots(view)
+    found = await gathered(client, view, tell)
+    return [copy for copy in found if kind in (None, copy.origin and copy.origin.kind)]
+
+
 def full_name(view: View, copies: Sequence[Copy], text: str) -> str:
     """Return the full name of the service, slot or volume that `text` means in this folder."""
     data = data_with_copies(view, copies)
@@ -105,6 +117,14 @@ def find_copy(copies: Sequence[Copy], name: str) -> Copy:
     if (copy := copy_named(copies, name)) is None:
         raise NotFound(f"there is no copy {name!r:.100}", hint="meshswarm backup ls")
     return copy
+
+
+async def named(
+    client: Client, names: Sequence[str], kind: OriginKind | None = None, tell: Tell = ignore
+) -> list[Copy]:
+    """Return the copies with these names, each once. Raises `NotFound`."""
+    known = await of_kind(client, await client.read(*backups.TABLES), kind, tell)
+    return list({copy.name: copy for copy in (find_copy(known, x) for x in names)}.values())
 
 
 def check_removable(copy: Copy) -> Origin:

@@ -9,7 +9,8 @@ from meshswarm.actions.backups.opening import state_of
 from meshswarm.actions.backups.running import views_from
 from meshswarm.actions.events import Event, Notice, Tell, ignore, info
 from meshswarm.actions.services.names import in_project
-from meshswarm.actions.standby import snapshots
+from meshswarm.actions.standby.takeovers import follow_switch
+from meshswarm.actions.volumes.sights import SIGHT_S
 from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import WAIT_S, wait
 from meshswarm.client import Client
@@ -18,7 +19,10 @@ from meshswarm.features.backup.decide import restores
 from meshswarm.features.backup.decide.copies import all_copies, sources_named
 from meshswarm.features.backup.decide.snapshots import foreign_arch
 from meshswarm.features.backup.decide.uses import Choice, plan_swaps
+from meshswarm.features.compose_projects.messages import LOOK, Question, Sight
+from meshswarm.formats import codec
 from meshswarm.formats.wording import listed, size, utc_time
+from meshswarm.mesh.requests import whole_of
 from meshswarm.model.backup import OriginKind, Part, Restore, RestorePhase
 from meshswarm.model.host_data import is_within
 from meshswarm.model.standby import VolumeGroup
@@ -26,6 +30,7 @@ from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.standby import groups_by_volume, members_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.backups import BeginRestores
+from meshswarm.store.topics.standby import RestoreSnapshot
 from meshswarm.store.view import Table, View
 
 TABLES = (*backups.TABLES, Table.TASKS, Table.REVISIONS, Table.RUNS, Table.NETWORKS)
@@ -107,7 +112,7 @@ def described(view: View, row: Restore) -> Iterator[str]:
     yield from _other_moments(view, row)
     for name in row.empties:
         is_filled = row.imports and name in rebuilt
-        why = "`restore` imports the dump" if is_filled else "the backup does not have it"
+        why = "`restore` imports the dump" if is_filled else "the copy does not have it"
         yield f"  {name} starts empty, because {why}"
     same = (
         restore
@@ -168,7 +173,10 @@ def _left_out(view: View, row: Restore) -> Iterator[str]:
     sources = {row.source_of(part.name): part.name for part in row.parts}
     for data in (data for data in backups.data_in(view) if data.services):
         if data.name not in row.names and {*data.slots} & {*row.slots} and not row.paths:
-            yield f"  {data.name} keeps its present data"
+            if row.replaces is not None and data.node_id == row.replaces:
+                yield f"  the tasks also need {data.name}, and wait until you restore or forget it"
+            else:
+                yield f"  {data.name} keeps its present data"
         for folder in data.skipped if data.name in sources and not row.origin else ():
             name = sources[data.name]
             if any(is_within(folder, path) for path in row.paths.get(name, [folder])):
@@ -190,6 +198,17 @@ def _other_moments(view: View, row: Restore) -> Iterator[str]:
         yield f"  {listed(others, most=5)} {keep} may not fit {listed(row.names, most=5)}{way}"
     elif row.imports and any(not backups.dump_of(view, part.name) for part in row.parts):
         yield "  the dump was made just before the other files were saved, so it may not fit them"
+
+
+async def refuse_present(client: Client, view: View, row: Restore) -> None:
+    """Raise `Conflict` if the restore's node has one of its volumes, even one that no task uses."""
+    link, question = await client.reach(row.node_id), codec.unstructure(Question(volumes=row.names))
+    reply = await link.call(LOOK, question, timeout_s=SIGHT_S)
+    if present := sorted(codec.decode(whole_of(reply), Sight, lenient=True).users):
+        raise Conflict(
+            f"{name_of(view, row.node_id)} has a volume {present[0]} already",
+            hint="--force replaces its data, and retains that for `meshswarm backup restore`",
+        )
 
 
 async def carried_out(
@@ -223,7 +242,12 @@ async def begin(client: Client, rows: Sequence[Restore]) -> None:
 
 
 async def restore(
-    client: Client, rows: Sequence[Restore], *, timeout_s: float = WAIT_S, tell: Tell = ignore
+    client: Client,
+    rows: Sequence[Restore],
+    *,
+    timeout_s: float = WAIT_S,
+    awaits_services: bool = True,
+    tell: Tell = ignore,
 ) -> list[Restore]:
     """Carry out planned restores. Then wait up to `timeout_s` until their services run."""
     view = await client.read(*TABLES)
@@ -239,7 +263,7 @@ async def restore(
     for row in (row for row in rows if row not in staged):
         await _return_to_snapshot(client, row, timeout_s, tell)
         ended.append(evolve(row, phase=RestorePhase.OVER))
-    names = {slot.rpartition(".")[0] for row in ended for slot in row.slots}
+    names = {slot.rpartition(".")[0] for row in ended for slot in row.slots if awaits_services}
     services = filter(None, map(view.service_named, names))
     if whole := frozenset(
         service.spec.name for service in services if not service.spec.mode.is_job
@@ -269,7 +293,10 @@ async def _return_to_snapshot(
 
     if (found := _whole_snapshot(await client.read(*TABLES), row)) is None:
         raise Conflict(f"the volumes of {row.title} have changed meanwhile", hint="try again")
-    await snapshots.restore(client, *found, wait_s=wait_s, tell=tell_notice)
+    group, name = found
+    await client.propose(RestoreSnapshot(id=group.id, name=name, empties_newer=bool(row.empties)))
+    if wait_s is not None:
+        await follow_switch(client, group, "restored", wait_s, tell_notice)
 
 
 def _ways_without_dump(view: View, failed: Sequence[Restore]) -> Iterator[str]:

@@ -117,7 +117,7 @@ class _Layout:
                 yield row.services, Conflict(text, hint=CONVERT)
             elif has_own_snapshots(row):
                 text = f"{row.title} would join {first.title}, which deletes its snapshots"
-                hint = f"save or remove them first: meshswarm volume snapshot ls {row.main_volume}"
+                hint = f"save or remove them first: meshswarm backup ls {row.main_volume}"
                 yield row.services, Conflict(text, hint=hint)
         for unit in self.wishes.units:
             rows = volume_groups_with(self.view, unit)

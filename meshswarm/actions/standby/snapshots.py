@@ -7,8 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from attrs import evolve
 
 from meshswarm.actions.events import Tell, ignore, info, warning
-from meshswarm.actions.standby.takeovers import accepted, follow, follow_switch, volume_group_with
-from meshswarm.actions.waiting.wait import WAIT_S
+from meshswarm.actions.standby.takeovers import follow
 from meshswarm.client import Client
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.volumes.host_volumes import is_lost
@@ -29,8 +28,7 @@ from meshswarm.store.lookups.stack_revisions import latest_revision, revisions_o
 from meshswarm.store.lookups.standby import members_of, sorted_groups
 from meshswarm.store.lookups.streams import streamed
 from meshswarm.store.lookups.volume_transfers import name_of
-from meshswarm.store.outcome import Outcome
-from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot, RestoreSnapshot
+from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.backups.opening import opened
 lazy from meshswarm.features.backup.decide.copies import snapshot_name
@@ -109,24 +107,6 @@ async def replayed(
             )
             await stack.enter_async_context(opened(client, plan, tell))
         yield
-
-
-async def restore(
-    client: Client,
-    row: VolumeGroup,
-    name: str,
-    *,
-    wait_s: float | None = WAIT_S,
-    tell: Tell = ignore,
-) -> None:
-    """Stop the volume group's tasks, and start them with the data of a snapshot."""
-    has_newer = bool(newer_volumes(row, find_kept(row, name)))
-    async with replayed(client, [(row, name)], tell):
-        await client.propose(RestoreSnapshot(id=row.id, name=name, empties_newer=has_newer))
-    if wait_s is None:
-        tell(accepted(row, "restoring"))
-    else:
-        await follow_switch(client, row, "restored", wait_s, tell)
 
 
 # --- releases -----------------------------------------------------------------------------------
@@ -271,11 +251,3 @@ def _revisions_in_words(numbers: Collection[int]) -> list[str]:
     return (
         [f"it has one for {listed([str(number) for number in sorted(numbers)])}"] if numbers else []
     )
-
-
-async def drop(client: Client, volume: str, name: str) -> Outcome:
-    """Delete a snapshot of the volume's group on all nodes."""
-    row = volume_group_with(
-        await client.read(Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS), volume
-    )
-    return await client.propose(DropSnapshot(id=row.id, name=name))

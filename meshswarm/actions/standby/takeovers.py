@@ -1,7 +1,7 @@
 """Move a volume group, let its standby take over, and ask the nodes about their copies."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import aclosing
 
 from attrs import evolve, frozen
@@ -21,7 +21,7 @@ from meshswarm.control.standby.prospects import (
 from meshswarm.control.standby.takeovers import best_offer
 from meshswarm.control.standby.wanted import leaders_in
 from meshswarm.control.volumes.host_volumes import is_lost
-from meshswarm.errors import Conflict, MeshswarmError, NotFound, Unavailable, WaitTimedOut
+from meshswarm.errors import Conflict, MeshswarmError, NotFound, WaitTimedOut
 from meshswarm.formats import codec
 from meshswarm.formats.text_codes import in_words
 from meshswarm.formats.wording import listed, seconds
@@ -37,12 +37,9 @@ from meshswarm.model.standby import (
 )
 from meshswarm.model.standby_messages import (
     LIST_RETAINED,
-    READ_RETAINED,
-    REMOVE_RETAINED,
     STATUS,
     CopyStatus,
     RetainedData,
-    RetainedOrder,
     Statuses,
 )
 from meshswarm.reports.explain.standby import (
@@ -65,7 +62,6 @@ from meshswarm.store.lookups.standby import (
     why_cannot_start,
 )
 from meshswarm.store.lookups.standby_prospects import doubt_of_fence
-from meshswarm.store.lookups.streams import has_pool
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import refuse_slot
 from meshswarm.store.topics.standby import (
@@ -330,10 +326,9 @@ async def plan_return(client: Client, volume: str) -> PlannedTakeover:
     row = volume_group_with(view, volume)
     if (lost := failback_of(view, row)) is None:
         raise _no_failback(view, row)
-    kept, _ = await retained_data(client, view)
-    if (lost.source, row.id, lost.epoch) not in {
-        (on.id, retained.group_id, retained.epoch) for on, retained in kept
-    }:
+    source = filter(None, [view.nodes.get(lost.source)])
+    kept, _ = await ask_nodes(client, source, LIST_RETAINED, list[RetainedData])
+    if (row.id, lost.epoch) not in {(x.group_id, x.epoch) for x in kept.get(lost.source, ())}:
         raise Conflict(
             f"{name_of(view, lost.source)} no longer has its data of {row.title}",
             hint="meshswarm backup ls",
@@ -396,37 +391,6 @@ async def copy_statuses(client: Client, view: View, limit_s: float | None = None
     nodes = (view.nodes[node_id] for node_id in ids if node_id in view.nodes)
     answers, _ = await ask_nodes(client, nodes, STATUS, dict[str, CopyStatus], limit_s)
     return {(key, on): status for on, found in answers.items() for key, status in found.items()}
-
-
-async def retained_data(
-    client: Client, view: View
-) -> tuple[list[tuple[Node, RetainedData]], dict[str, str]]:
-    """Return the nodes' retained data, the newest first, and why others gave no answer."""
-    nodes = (node for node in view.nodes.values() if has_pool(node))
-    answers, silent = await ask_nodes(client, nodes, LIST_RETAINED, list[RetainedData])
-    found = [(view.nodes[on], address) for on, own in answers.items() for address in own]
-    return sorted(found, key=lambda pair: (-pair[1].at_ms, pair[0].name)), silent
-
-
-async def read_retained(
-    client: Client, node: Node, retained: RetainedData, volume: str
-) -> AsyncGenerator[bytes]:
-    """Yield the tar archive of a retained volume. Raises `Unavailable` if it is cut off."""
-    order = codec.unstructure(RetainedOrder(id=retained.id, volumes=(volume,)))
-    length, announced = 0, None
-    async with (await client.reach(node.id)).stream(READ_RETAINED, order) as chunks:
-        async for chunk in chunks:
-            if (announced := chunk.body) is None:
-                length += len(piece := whole_of(chunk))
-                yield piece
-    if announced != length:
-        raise Unavailable(f"{node.name} has not sent all of {volume}", hint="try again")
-
-
-async def remove_retained(client: Client, node: Node, retained: RetainedData) -> None:
-    """Delete retained data, with all of its volumes."""
-    order = codec.unstructure(RetainedOrder(id=retained.id, volumes=retained.volumes))
-    await (await client.reach(node.id)).call(REMOVE_RETAINED, order, timeout_s=REMOVE_S)
 
 
 async def ask_nodes[T](

@@ -1,4 +1,4 @@
-"""Move a volume with its tasks, stop its tasks for a backup, or put restored data in place."""
+"""Move a volume with its tasks, or stop its tasks for a backup."""
 
 import asyncio
 import secrets
@@ -17,25 +17,19 @@ from meshswarm.control.volumes.transfer_locks import state_of
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, WaitTimedOut
 from meshswarm.features.volume_transfers.decide import holder_of, plan_move
 from meshswarm.formats.wording import listed, span
-from meshswarm.ids import NodeId
 from meshswarm.model.databases import program_of
 from meshswarm.model.host_data import is_within
-from meshswarm.model.volume_backup import BackupSource, Upload
+from meshswarm.model.volume_backup import BackupSource
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.standby import groups_by_volume
-from meshswarm.store.lookups.standby_prospects import check_restore
 from meshswarm.store.lookups.volume_transfers import (
-    holders,
-    name_of,
-    node_with,
     tasks_using,
     title_of,
     transfer_using,
     unfinished,
 )
 from meshswarm.store.topics.volumes import BeginTransfer, CancelTransfer
-from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import Table, View
 
 START_S = 300.0
@@ -119,7 +113,7 @@ async def _follow_within(
 
 
 async def follow(client: Client, transfer_id: str, tell: Tell = ignore) -> None:
-    """Show the progress of a move or restore until the new data is in use; raise if it fails."""
+    """Show the progress of a move until the new data is in use; raise if it fails."""
     said = warned = ""
     async with aclosing(client.watch(Table.VOLUME_TRANSFERS, Table.NODES)) as views:
         async for view in views:
@@ -217,47 +211,3 @@ async def _until_stopped(client: Client, transfer_id: str) -> None:
                 return
             if row is not None and not row.phase.is_open:
                 raise Conflict(f"the backup was given up: {row.message or 'it was cancelled'}")
-
-
-def target_of(view: View, volume: str, named: str | None) -> tuple[NodeId, NodeId | None]:
-    """Return the node to restore onto, and the lost node whose place it takes, if any."""
-    target, held = node_with(view, volume, named, "--node", to_act=True), holders(view, volume)
-    if is_lost(view, target):
-        raise Conflict(
-            f"{name_of(view, target)} is down", hint="restore onto another node with --node NODE"
-        )
-    check_restore(view, volume, target)
-    if not held or target in held:
-        return target, None
-    lost = [node_id for node_id in held if is_lost(view, node_id)]
-    if len(lost) == 1:
-        return target, lost[0]
-    names = ", ".join(name_of(view, node_id) for node_id in lost or held)
-    if lost:
-        raise Conflict(
-            f"each of the lost nodes {names} had its own {volume}",
-            hint=f"give up all but one: meshswarm volume forget {volume} --node NODE",
-        )
-    raise Conflict(
-        f"{volume} is on {names}, so no task would use a copy on {name_of(view, target)}",
-        hint="restore it where it is, and then use `meshswarm volume move`",
-    )
-
-
-async def begin_restore(client: Client, upload: Upload, target: NodeId) -> NodeId | None:
-    """Put an uploaded backup in place. Return the lost node whose place the target takes."""
-    # During a long upload the volume may have moved, or its lost node may have returned.
-    view = await client.read(*TABLES)
-    _, lost = target_of(view, upload.volume, target)
-    await client.propose(
-        BeginTransfer(
-            id=upload.id,
-            kind=TransferKind.RESTORE,
-            names=(upload.volume,),
-            source=target,
-            target=target,
-            replaces=lost,
-            retains=managers_know(view, WITH_SAFE_DEFAULTS),
-        )
-    )
-    return lost

@@ -12,7 +12,14 @@ from meshswarm.actions.backups import copies, enabling, opening, restoring, runn
 from meshswarm.actions.events import Tell
 from meshswarm.cli.backup import rows
 from meshswarm.cli.backup.backup_restore import restore
-from meshswarm.cli.backup.data_restore import STATUS, Asked, At, chosen, comment_on_choice
+from meshswarm.cli.backup.data_restore import (
+    STATUS,
+    Asked,
+    At,
+    chosen,
+    comment_on_choice,
+    remove_copies,
+)
 from meshswarm.cli.backup.secret import (
     CaCertificate,
     EnvFile,
@@ -24,14 +31,14 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.tasks import execute
 from meshswarm.cli.tasks.execute import Interactive, NoTty, Tty, User, Variables, Workdir
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
-from meshswarm.cli.terminal.messages import confirm, say, say_notice
+from meshswarm.cli.terminal.messages import say, say_notice
 from meshswarm.cli.terminal.options import Detach, Options, Output, options_of
 from meshswarm.cli.terminal.output import Listing, show, show_document
 from meshswarm.cli.terminal.progress import act, printing
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError
-from meshswarm.features.backup.decide.copies import Copy, is_in_use
+from meshswarm.features.backup.decide.copies import is_in_use
 from meshswarm.features.backup.decide.uses import plan_open
 from meshswarm.formats.wording import listed
 from meshswarm.model.backup import MAX_KEEP, Keep
@@ -300,18 +307,9 @@ def remove(
     Example: `meshswarm backup rm replaced-k3f9xq`
     """
 
-    async def find(client: Client) -> list[Copy]:
-        known = await copies.gathered(client, await client.read(*backups.TABLES), say_notice)
-        return [copies.find_copy(known, name) for name in dict.fromkeys(names)]
-
     options = options_of(ctx, output)
-    found = ask(options, find)
-    for copy in found:
-        copies.check_removable(copy)
-    data = listed(sorted({part.name for copy in found for part in copy.content.parts}), most=5)
-    confirm(f"this deletes {listed(names)}, with earlier data of {data}", "Delete?", yes=yes)
-    for copy in found:
-        ask(options, partial(copies.remove, copy=copy))
+    found = ask(options, partial(copies.named, names=names, tell=say_notice))
+    remove_copies(options, found, yes=yes)
     show(options, effects([(copy.name, "removed") for copy in found]))
 
 

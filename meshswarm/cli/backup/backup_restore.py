@@ -57,8 +57,9 @@ lazy from meshswarm.cli.backup.rows import restore_listing
 lazy from meshswarm.cli.contexts.connection import ask
 lazy from meshswarm.cli.hosts.over_ssh import Choices, form_cluster
 lazy from meshswarm.cli.terminal.messages import confirm, say
-lazy from meshswarm.cli.terminal.output import show
+lazy from meshswarm.cli.terminal.output import show, show_result
 lazy from meshswarm.cli.terminal.progress import printing
+lazy from meshswarm.cli.terminal.whole_file import STDOUT, check_target
 lazy from meshswarm.contexts import named
 lazy from meshswarm.contexts.files import named_contexts, named_folder
 lazy from meshswarm.contexts.line import context_in
@@ -115,6 +116,14 @@ To = Annotated[
         "--to", metavar="FILE", help="Write a tar file, and change no data; - is standard output."
     ),
 ]
+VolumeOnly = Annotated[
+    bool,
+    typer.Option(
+        "--volume-only",
+        help="Fill just this volume from a file, even before the first deploy. No dump is "
+        "imported, and the command does not wait for services.",
+    ),
+]
 
 
 def restore(
@@ -143,6 +152,7 @@ def restore(
     into: Into = None,
     path: Paths = None,
     to: To = None,
+    volume_only: VolumeOnly = False,
 ) -> None:
     """Bring back a service's data, or the whole cluster.
 
@@ -156,13 +166,13 @@ def restore(
     if cluster is None:
         if not names or len(names) > 2:
             raise typer.BadParameter("name one service, or use --cluster", param_hint="NAME")
-        asked = Asked(
-            name=names[0], copy=next(iter(names[1:]), None), at=at, paths=path or (), node=node
-        )
+        copy = next(iter(names[1:]), None)
+        asked = Asked(name=names[0], copy=copy, at=at, paths=path or (), node=node, into=into)
         if to is not None:
-            export(options, asked, to)
-        else:
-            restore_data(options, asked, into, yes=yes, wait_s=None if detach else timeout)
+            _export(options, asked, to)
+            return
+        asked, wait_s = evolve(asked, is_volume_only=volume_only), None if detach else timeout
+        show(options, restore_listing(*restore_data(options, asked, yes=yes, wait_s=wait_s)))
         return
     chosen = Choices(
         wheels=wheels,
@@ -183,16 +193,29 @@ def restore(
         rebuilder.on_this_host(place_of(name, config, data_dir, runtime))
 
 
+def _export(options: Options, asked: Asked, path: Path) -> None:
+    if path != STDOUT and path.is_file():
+        raise Conflict(f"{path} exists", hint="name another file, or remove this one")
+    check_target(path, force=False)
+    total = export(options, asked, path)
+    if str(path) not in ("-", "/dev/stdout"):
+        show_result(options, {"file": str(path), "size_bytes": total})
+
+
 def _check_options(ctx: typer.Context) -> None:
     """Refuse the options that belong to another form of the command."""
     if ctx.params["cluster"] is None:
         _refuse(ctx, (*_OF_CLUSTER, *_OF_THIS_HOST, *_OF_SSH), "needs --cluster")
         if ctx.params["to"]:
             _refuse(ctx, ("into", "detach"), "does not go with --to")
+        if ctx.params["volume_only"]:
+            _refuse(ctx, ("at", "into", "path", "to"), "does not go with --volume-only")
         if len(ctx.params["names"] or ()) > 1:
             _refuse(ctx, ("at",), "does not go with the name of a copy")
         return
-    _refuse(ctx, ("node", "detach", "into", "path", "to"), "does not go with --cluster")
+    _refuse(
+        ctx, ("node", "detach", "into", "path", "to", "volume_only"), "does not go with --cluster"
+    )
     if ctx.params["names"]:
         _refuse(ctx, _OF_THIS_HOST, "is only for a restore on this host")
         return

@@ -1,10 +1,11 @@
-"""Restore data from a copy or from a file on this machine, or write a copy to a file."""
+"""Restore data from a copy or from a file on this machine; save a copy, or delete it."""
 
 import asyncio
 import re
 import secrets
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, aclosing, asynccontextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -15,20 +16,32 @@ from meshswarm.actions.backups import copies, opening, restoring
 from meshswarm.actions.backups.moments import moments
 from meshswarm.actions.checks.before import check_rights
 from meshswarm.actions.events import Tell
-from meshswarm.cli.backup.rows import restore_listing
+from meshswarm.actions.services.names import volume_name
+from meshswarm.actions.standby.takeovers import volume_group_with
+from meshswarm.cli.backup.files import VolumeArchive, archive_at, progress, stage
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.terminal.arguments import instant_of
 from meshswarm.cli.terminal.messages import confirm, say, say_notice
 from meshswarm.cli.terminal.options import Options
-from meshswarm.cli.terminal.output import show, show_result
 from meshswarm.cli.terminal.progress import act
-from meshswarm.cli.terminal.whole_file import STDOUT, check_target, written
-from meshswarm.cli.volume_backups import commands
-from meshswarm.cli.volume_backups.saving import progress
+from meshswarm.cli.terminal.whole_file import written
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, NotFound, Unavailable
-from meshswarm.features.backup.decide.copies import REPLACED, copy_at, copy_named, is_in_use
-from meshswarm.features.backup.decide.uses import Choice, plan_export, with_paths
+from meshswarm.features.backup.decide.copies import (
+    FILE,
+    REPLACED,
+    Copy,
+    copy_at,
+    copy_named,
+    is_in_use,
+)
+from meshswarm.features.backup.decide.uses import (
+    Choice,
+    only_volume,
+    plan_export,
+    whole_group,
+    with_paths,
+)
 from meshswarm.features.backup.repository import archive_from
 from meshswarm.formats import codec
 from meshswarm.formats.wording import listed, size, span
@@ -47,44 +60,50 @@ STATUS = "meshswarm backup status"
 
 
 def restore_data(
-    options: Options, asked: Asked, into: str | None, *, yes: bool, wait_s: float | None
-) -> None:
+    options: Options, asked: Asked, *, yes: bool, wait_s: float | None, may_replace: bool = True
+) -> tuple[View, Sequence[Restore]]:
     """Say what the restore will do, ask, and carry it out. Without `wait_s`, only begin it."""
     try:
         view, choice = ask(options, lambda client: chosen(client, asked))
     except NotFound as error:
-        if asked.copy and Path(asked.copy).is_file():
-            error.hint = "start the service once with `meshswarm up -d`, and then restore it"
+        if asked.copy and Path(asked.copy).is_file() and not asked.is_volume_only:
+            error.hint = "before the first deploy, name the volume with --volume-only --node NODE"
         raise
     with ExitStack() as stack:
         file = None
         if asked.copy is not None and choice.copy is None:
-            file = stack.enter_context(
-                commands.archive_at(asked.copy, may_be_part=bool(asked.paths))
-            )
+            file = stack.enter_context(archive_at(asked.copy, may_be_part=bool(asked.paths)))
             choice = _with_file(view, choice, file)
-        into = into and copies.full_name(view, choice.copies, into)
+        into = asked.into and copies.full_name(view, choice.copies, asked.into)
         rows = restoring.planned_for(view, choice, into)
         ask(options, lambda client: check_rights(client, BeginRestores(restores=tuple(rows))))
-        _confirm(view, choice, rows, into, yes=yes)
+        if not may_replace:
+            ask(options, lambda client: restoring.refuse_present(client, view, rows[0]))
+        _confirm(view, choice, rows, is_any=bool(into or asked.is_volume_only), yes=yes)
+        ended = list(rows)
 
         async def work(client: Client, *, tell: Tell) -> None:
             async with _uploaded(client, view, rows[0], file) if file else nullcontext(rows) as due:
                 if wait_s is None:
                     await restoring.begin(client, due)
-                else:
-                    async with _naming_replaced(client, choice, due):
-                        due = await restoring.restore(client, due, timeout_s=wait_s, tell=tell)
-            show(options, restore_listing(view, due))
-            if wait_s is not None and (said := moments(view, rows, wall_clock.now_ms())):
-                say(f"note: {'; '.join(said)}")
+                    return
+                # The services of a single volume may need further ones before they can run.
+                awaits = not asked.is_volume_only
+                async with _naming_replaced(client, choice, due):
+                    ended[:] = await restoring.restore(
+                        client, due, timeout_s=wait_s, awaits_services=awaits, tell=tell
+                    )
 
         act(options, work, STATUS)
+    if wait_s is not None and (said := moments(view, rows, wall_clock.now_ms())):
+        say(f"note: {'; '.join(said)}")
+    return view, ended
 
 
 def _confirm(
-    view: View, choice: Choice, rows: Sequence[Restore], into: str | None, *, yes: bool
+    view: View, choice: Choice, rows: Sequence[Restore], *, is_any: bool, yes: bool
 ) -> None:
+    """Describe the restores, and ask. With `is_any`, the present data may be unrelated."""
     for line in (line for row in rows for line in restoring.described(view, row)):
         say(line)
     taken = {row.source_of(name) for row in rows for name in row.names}
@@ -102,7 +121,7 @@ def _confirm(
         danger = f"{titles} will get these files from the copy, and restart only for {restart}"
     elif any(row.paths for row in rows):
         danger = f"{titles} will restart, with these files as the copy has them"
-    elif into or not 0 < at_ms <= wall_clock.now_ms():
+    elif is_any or not 0 < at_ms <= wall_clock.now_ms():
         danger = f"this replaces any present data of {titles}"
     else:
         age = span(max(0, wall_clock.now_ms() - at_ms))
@@ -151,7 +170,7 @@ async def _naming_replaced(
     await name()
 
 
-def _with_file(view: View, choice: Choice, file: commands.VolumeArchive) -> Choice:
+def _with_file(view: View, choice: Choice, file: VolumeArchive) -> Choice:
     """Return the choice with the file as its copy. The file stands for one of the volumes."""
     living = [data for data in with_paths(view, choice)[0] if data.node_id]
     meant = [data for data in living if data.name == file.note.volume] or living
@@ -171,7 +190,7 @@ def _with_file(view: View, choice: Choice, file: commands.VolumeArchive) -> Choi
 
 @asynccontextmanager
 async def _uploaded(
-    client: Client, view: View, row: Restore, file: commands.VolumeArchive
+    client: Client, view: View, row: Restore, file: VolumeArchive
 ) -> AsyncIterator[list[Restore]]:
     """Send the file to the restore's node, and yield the restore that takes it from there."""
     assert row.origin is not None, "a file has an origin"
@@ -179,7 +198,7 @@ async def _uploaded(
     stack = Owners(view).of("volume", name) or "meshswarm"
     upload = Upload(id=row.origin.key, volume=f"{stack}_sent-file", force=True)
     link = await client.reach(row.node_id)
-    await commands.stage(link, upload, file.pieces())
+    await stage(link, upload, file.pieces())
     origin = evolve(row.origin, node_id=row.node_id)
     try:
         yield [evolve(row, origin=origin, sources={name: upload.volume})]
@@ -188,11 +207,8 @@ async def _uploaded(
         raise
 
 
-def export(options: Options, asked: Asked, path: Path) -> None:
-    """Write one volume of a copy to a plain tar file."""
-    if path != STDOUT and path.is_file():
-        raise Conflict(f"{path} exists", hint="name another file, or remove this one")
-    check_target(path, force=False)
+def export(options: Options, asked: Asked, path: Path) -> int:
+    """Write one volume of a copy to a plain tar file, and return its size in bytes."""
 
     async def work(client: Client) -> int:
         view, choice = await chosen(client, asked)
@@ -213,9 +229,18 @@ def export(options: Options, asked: Asked, path: Path) -> None:
         say(f"saved {what} from {restoring.copy_in_words(view, plan)}: {size(total)}")
         return total
 
-    total = ask(options, work)
-    if str(path) not in ("-", "/dev/stdout"):
-        show_result(options, {"file": str(path), "size_bytes": total})
+    return ask(options, work)
+
+
+def remove_copies(options: Options, found: Sequence[Copy], *, yes: bool) -> None:
+    """Say what is deleted, ask, and delete these copies."""
+    for copy in found:
+        copies.check_removable(copy)
+    names = listed([copy.name for copy in found])
+    data = listed(sorted({part.name for copy in found for part in copy.content.parts}), most=5)
+    confirm(f"this deletes {names}, with earlier data of {data}", "Delete?", yes=yes)
+    for copy in found:
+        ask(options, partial(copies.remove, copy=copy))
 
 
 # --- the copy that the arguments of `backup restore` and `backup open` choose ---------------------
@@ -241,6 +266,10 @@ class Asked:
     at: str | None = None
     paths: Sequence[str] = ()
     node: str | None = None
+    into: str | None = None
+    is_volume_only: bool = False
+    is_whole_group: bool = False
+    """Whether `name` is a volume that stands for its volume group."""
 
 
 async def chosen(client: Client, asked: Asked) -> tuple[View, Choice]:
@@ -252,11 +281,19 @@ async def chosen(client: Client, asked: Asked) -> tuple[View, Choice]:
         copy = copies.find_copy(known, asked.at)
     elif asked.at and (copy is None or copy.origin is None):  # a backup's name is also a time
         copy, until_ms = None, until_of(asked.at, wall_clock.now_ms())
-    choice = copies.choice_of(view, known, asked.name)
-    if asked.at in view.backups:
-        choice = evolve(choice, replays=False)
-    node = view.find_node(asked.node, to_act=True) if asked.node else None
-    return view, evolve(choice, copy=copy, until_ms=until_ms, paths=asked.paths, node=node)
+    if asked.is_volume_only:
+        if asked.copy is None or (copy is not None and copy.kind != FILE):
+            raise Invalid("a volume alone is restored only from a file", hint="meshswarm backup ls")
+        choice = only_volume(view, known, volume_name(view, asked.name), asked.node)
+    elif asked.is_whole_group:
+        choice = whole_group(view, known, volume_group_with(view, volume_name(view, asked.name)))
+    else:
+        choice = copies.choice_of(view, known, asked.name)
+        choice = evolve(
+            choice, node=view.find_node(asked.node, to_act=True) if asked.node else None
+        )
+    replays = asked.at not in view.backups
+    return view, evolve(choice, copy=copy, until_ms=until_ms, paths=asked.paths, replays=replays)
 
 
 def until_of(at: str | None, now_ms: int) -> int | None:

@@ -9,22 +9,18 @@ from meshswarm.actions.backups import copies
 from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.standby import snapshots, takeovers
 from meshswarm.cli.contexts.connection import ask
+from meshswarm.cli.lazy import defer
 from meshswarm.cli.project.choice import volume_meant
-from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import confirm, say
 from meshswarm.cli.terminal.options import WAIT_S, Detach, Format, Output, Timeout, options_of
-from meshswarm.cli.terminal.output import Column, Listing, Row, show
+from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.cli.volume_transfers import Volume
 from meshswarm.client import Client
 from meshswarm.features.backup.decide.copies import snapshot_name
-from meshswarm.model.standby import KeptSnapshot, VolumeGroup
-from meshswarm.reports.wording import instant
-from meshswarm.store.handlers.standby.volume_groups import find_kept
-from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.topics.standby import KeepSnapshot
-from meshswarm.store.view import Table, View
+from meshswarm.store.view import Table
 
 TABLES = (Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS)
 
@@ -33,9 +29,6 @@ snapshot_app = typer.Typer(
 )
 
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
-Snapshot = Annotated[
-    str, typer.Argument(metavar="SNAPSHOT", help="The name, as `volume snapshot ls` shows it.")
-]
 
 
 def takeover(
@@ -110,95 +103,6 @@ def create(
     show(options, effects([(ask(options, work), "created")]))
 
 
-@snapshot_app.command("ls")
-def ls(
-    ctx: typer.Context,
-    volume: Annotated[
-        str | None, typer.Argument(metavar="[VOLUME]", help="List only this volume's snapshots.")
-    ] = None,
-    filters: Filters = None,
-    watch: Watch = False,
-    output: Output = None,
-) -> None:
-    """List the snapshots, the oldest first.
-
-    Example: `meshswarm volume snapshot ls shop_data`
-    """
-
-    async def make(_: Client, view: View) -> Listing:
-        rows = (
-            sorted_groups(view)
-            if volume is None
-            else [takeovers.volume_group_with(view, volume_name(view, volume))]
-        )
-        kept = sorted(
-            (snapshot for row in rows for snapshot in row.kept), key=lambda snapshot: snapshot.at_ms
-        )
-        columns = (
-            Column("NAME", "name", is_kept=True),
-            Column("VOLUMES", "volumes", is_kept=True),
-            Column("CREATED", lambda row: row["created_at"] if row["taken"] else "not yet"),
-            Column("STACK REVISION", "stack_revision"),
-            Column("MESSAGE", "message", is_note=True),
-        )
-        return Listing(columns=columns, rows=[snapshot_row(snapshot) for snapshot in kept])
-
-    show_list(options_of(ctx, output), TABLES, make, filters=filters, watch=watch)
-
-
-def snapshot_row(kept: KeptSnapshot) -> Row:
-    """Return a snapshot for programs."""
-    return {
-        "name": kept.name,
-        "volumes": list(kept.names),
-        "created_at": instant(kept.at_ms),
-        "taken": kept.is_taken,
-        "stack": kept.stack or None,
-        "stack_revision": kept.stack_revision if kept.stack else None,
-        "message": kept.label,
-    }
-
-
-@snapshot_app.command("restore")
-def restore(
-    ctx: typer.Context,
-    volume: Volume,
-    snapshot: Snapshot,
-    yes: Yes = False,
-    detach: Detach = False,
-    timeout: Timeout = WAIT_S,
-    output: Output = None,
-) -> None:
-    """Return to a snapshot, and restart the tasks with it.
-
-    The volumes that move with this one return too. The present data is retained.
-
-    Example: `meshswarm volume snapshot restore shop_data kept-412-1767225600000`
-    """
-    options = options_of(ctx, output)
-    volume = volume_meant(options, volume)
-    row = takeovers.volume_group_with(ask(options, lambda client: client.read(*TABLES)), volume)
-    snapshot = _stored_name(row, snapshot)
-    confirm(snapshots.loss_in_words(row, find_kept(row, snapshot)), "Restore?", yes=yes)
-    action = partial(snapshots.restore, row=row, name=snapshot, wait_s=None if detach else timeout)
-    act(options, action, "meshswarm volume ls")
-
-
-@snapshot_app.command("rm")
-def remove(ctx: typer.Context, volume: Volume, snapshot: Snapshot, output: Output = None) -> None:
-    """Delete a snapshot on all nodes.
-
-    Example: `meshswarm volume snapshot rm shop_data kept-412-1767225600000`
-    """
-    options = options_of(ctx, output)
-    volume = volume_meant(options, volume)
-    row = takeovers.volume_group_with(ask(options, lambda client: client.read(*TABLES)), volume)
-    outcome = ask(options, partial(snapshots.drop, volume=volume, name=_stored_name(row, snapshot)))
-    show(options, effects([(snapshot, effect) for _, effect in outcome.effects]))
-
-
-def _stored_name(row: VolumeGroup, name: str) -> str:
-    """Return the stored name of a snapshot, which may be given as `backup ls` shows it."""
-    return next(
-        (snapshot.name for snapshot in row.kept if snapshot_name(row, snapshot.name) == name), name
-    )
+defer(snapshot_app, "ls", "meshswarm.cli.volumes.spellings:list_snapshots")
+defer(snapshot_app, "restore", "meshswarm.cli.volumes.spellings:restore_snapshot")
+defer(snapshot_app, "rm", "meshswarm.cli.volumes.spellings:remove_snapshot")

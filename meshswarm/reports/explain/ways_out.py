@@ -181,7 +181,7 @@ def _from_nodes(view: View, outage: Outage) -> Iterator[Remedy]:
                     "volume_backup",
                     f"restore {spec.volume} from the backup of {utc_time(run.started_at_ms)}",
                     "later writes are lost",
-                    f"meshswarm volume restore {spec.volume} {name} --node {onto}",
+                    f"meshswarm backup restore {spec.volume} {name} --volume-only --node {onto}",
                 )
                 break
 

@@ -42,7 +42,7 @@ _FREEING = {
     disk_use.OWN_DATA: ("remove spare layers of images", "meshswarm prune --node {}"),
     disk_use.OTHER_FILES: ("find the large folders", "du -xh -d3 / | sort -h | tail"),
     disk_use.LIVE_DATA: ("add disk space, or move a volume", "meshswarm volume ls"),
-    disk_use.SNAPSHOTS: ("remove snapshots that you do not need", "meshswarm volume snapshot ls"),
+    disk_use.SNAPSHOTS: ("remove snapshots that you do not need", "meshswarm backup ls"),
     disk_use.OLD_DATA: ("list the old data, and remove it with `backup rm`", "meshswarm backup ls"),
 }
 """The step and the command that help against each kind of data."""

@@ -76,7 +76,6 @@ def begin(transaction: Transaction, command: BeginTransfer) -> Effects:
         source=command.source,
         target=command.target,
         replaces=command.replaces,
-        retains=command.retains,
     )
     return add(transaction, row)
 

@@ -4,7 +4,6 @@ from collections.abc import Mapping
 
 from attrs import Factory, frozen
 
-from meshswarm.formats.codec import stored_as
 from meshswarm.ids import Index, NodeId, ServiceId
 from meshswarm.model.volume import DatabaseUse
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
@@ -70,7 +69,6 @@ VolumeCommand = BindPaths | ForgetVolumes | HoldVolumes
 # --- transfers ------------------------------------------------------------------------------------
 
 
-@stored_as(retains="keeps_aside")
 @frozen(kw_only=True)
 class BeginTransfer:
     """Begin a transfer. Repeating the command renews the deadline of a backup."""
@@ -82,8 +80,6 @@ class BeginTransfer:
     target: NodeId
     replaces: NodeId | None = None
     """In a restore, the lost node whose slots get the restored volumes."""
-    retains: bool = False
-    """Whether a restore retains the data that it replaces."""
 
 
 @frozen(kw_only=True)

@@ -24,7 +24,7 @@ import asyncio, signal, sys
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 from meshswarm.actions.volumes import transfers
-from meshswarm.cli.volume_backups import saving
+from meshswarm.cli.volumes import saving
 from meshswarm.model.volume_backup import BackupSource, BackupSpec
 
 async def streamed(*_):

@@ -15,6 +15,8 @@ from meshswarm.formats import codec
 from meshswarm.ids import Index
 from meshswarm.mesh.requests import Chunk, Reply
 from meshswarm.model import standby_messages as messages
+from meshswarm.model import volume_backup
+from meshswarm.model.backup_messages import LIST_REPLACED
 from meshswarm.model.disk_use import LIST_METHOD, REMOVE_METHOD
 from meshswarm.model.kept_logs import LIST_KEPT
 from meshswarm.model.node import NodeRole
@@ -174,7 +176,7 @@ class _Agent:
         self.cluster, self.name = cluster, name
 
     async def call(self, method, body, *, timeout_s):
-        if method == LIST_KEPT:
+        if method in (LIST_KEPT, LIST_REPLACED, volume_backup.LIST):
             return Reply(None, (codec.encode([]),))
         if method == ROUND_TRIPS:
             return Reply(dict.fromkeys(body, self.cluster.round_trip_ms))
@@ -188,11 +190,12 @@ class _Agent:
         else:
             assert method in (messages.LIST_RETAINED, REMOVE_METHOD)
         own = self.cluster.retained_data.get(self.name)
-        return Reply([codec.unstructure(own[0])] if own else [])
+        return Reply([codec.unstructure(own)] if own else [])
 
     @asynccontextmanager
     async def stream(self, method, body):
-        yield _chunks(*(() if method == LIST_METHOD else self.cluster.retained_data[self.name][1]))
+        assert method == LIST_METHOD
+        yield _chunks()
 
 
 async def _chunks(*chunks):

@@ -3,7 +3,7 @@
 import pytest
 
 from meshswarm.actions.volumes.transfers import refuse_running_database
-from meshswarm.cli.volume_backups.saving import back_up
+from meshswarm.cli.volumes.saving import back_up
 from meshswarm.errors import Conflict
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import TaskState

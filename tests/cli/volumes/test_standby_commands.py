@@ -9,7 +9,6 @@ from meshswarm.actions.standby import takeovers
 from meshswarm.children.dashboard import take_over
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.features.pools.decide import capacity
-from meshswarm.mesh.requests import Chunk
 from meshswarm.model.standby import CopyState, PoolFacts, TakeoverKind
 from meshswarm.model.standby_messages import RetainedData
 from meshswarm.store.topics.standby import CancelTakeover
@@ -139,6 +138,18 @@ def test_people_get_one_name_for_a_snapshot_and_can_restore_and_remove_by_it(gua
     assert () == guarded.group.kept
 
 
+def test_a_snapshot_brings_its_whole_group_back_and_empties_newer_volumes(guarded):
+    name = guarded.rows("volume snapshot create t_data")[0]["name"]
+    assert 0 == guarded.deploy(db=DB.replace("'data:/data'", "'data:/data', 'more:/more'"))
+    guarded.settle()
+    rows = guarded.rows(f"volume snapshot restore t_more {name} -y --detach")
+    assert [("t_data", "restoring"), ("t_more", "restoring")] == [
+        (x["name"], x["effect"]) for x in rows
+    ]
+    assert "t_more starts empty" in guarded.err
+    assert name == guarded.group.takeover.snapshot
+
+
 def test_a_restore_that_is_given_up_is_an_error(guarded):
     name = guarded.rows("volume snapshot create t_data")[0]["name"]
 
@@ -151,18 +162,15 @@ def test_a_restore_that_is_given_up_is_an_error(guarded):
     assert "it stalled" in guarded.err
 
 
-def test_data_that_is_retained_is_saved_only_as_a_whole_and_removed(cluster):
-    retained = RetainedData(id="s.1.5", group_id="s", epoch=1, volumes=("t_data",), at_ms=5)
-    pieces = [Chunk(None, (b"ta",)), Chunk(None, (b"r",))]
-    cluster.retained_data, cluster.down = {"n2": (retained, pieces)}, {"n3"}
+def test_retained_data_is_listed_under_both_names_and_removed(cluster):
+    retained = RetainedData(id="s.1.5", group_id="s", epoch=1, volumes=("t_a", "t_b"), at_ms=5)
+    cluster.retained_data, cluster.down = {"n2": retained}, {"n3"}
     assert [("s.1.5", "n2")] == [(r["name"], r["node"]) for r in cluster.rows("volume aside ls")]
-    assert "no answer from n3" in cluster.err
-    file = cluster.folder / "data.tar"
-    assert 0 != cluster.run(f"volume aside save s.1.5 {file}")
-    assert not file.exists()
-    pieces.append(Chunk(3))
-    assert 0 == cluster.run(f"volume aside save s.1.5 {file}")
-    assert b"tar" == file.read_bytes()
+    assert "the copies on n3 are not known" in cluster.err
+    (copy,) = cluster.rows("backup ls")
+    assert 3 == cluster.run(f"volume aside save {copy['name']} {cluster.folder}/data.tar")
+    assert "choose with --volume" in cluster.err
+    assert 5 == cluster.run(f"volume backups rm {copy['name']}"), "it would not ask first"
     assert 0 != cluster.run("volume aside rm s.1.5")
     assert 0 == cluster.run("volume aside rm s.1.5 --yes")
     assert 5 == cluster.run("volume aside rm s.1.5 --yes")

@@ -10,13 +10,14 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.backups.copies import choice_of
+from meshswarm.actions.backups.restoring import described
 from meshswarm.agent.volumes import host_folders
 from meshswarm.agent.volumes.data import VolumeData
 from meshswarm.cli.backup.data_restore import comment_on_choice, until_of
 from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.features.backup.agent.copies import ReplacedData
 from meshswarm.features.backup.decide.copies import all_copies
-from meshswarm.features.backup.decide.uses import plan_open, plan_swaps
+from meshswarm.features.backup.decide.uses import only_volume, plan_open, plan_swaps
 from meshswarm.features.backup.leader import keeper
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.backup import OPEN_MS, Import, Opening, Restore, trial_name
@@ -104,6 +105,39 @@ def test_the_file_of_one_volume_does_not_empty_the_others_of_a_lost_node():
     wish = choice(world, "uploads", [("uploads", world.now_ms)])
     with pytest.raises(Conflict, match="lacks data, which would start empty"):
         plan_swaps(world.view, evolve(wish, copy=wish.copies[0]))
+
+
+def alone(world, volume, node=None):
+    copies = choice(world, "db", [("uploads", world.now_ms)]).copies
+    (row,) = plan_swaps(
+        world.view, evolve(only_volume(world.view, copies, volume, node), copy=copies[0])
+    )
+    return row
+
+
+def test_the_volumes_of_a_lost_node_can_be_restored_one_by_one():
+    world = World(plain("db", "data", "uploads"))
+    world.lose(A)
+    with pytest.raises(Conflict, match="a is down"):
+        alone(world, "uploads")
+    row = alone(world, "uploads", B.name)
+    assert (("uploads",), B.id, A.id) == (row.names, row.node_id, row.replaces)
+    assert "  the tasks also need data, and wait until you restore or forget it" in described(
+        world.view, row
+    )
+    world.do(BeginRestores(restores=(row,)))
+
+
+def test_a_file_fills_a_volume_of_any_name_but_only_where_tasks_would_use_it():
+    world = World(plain("db", "data", "uploads"))
+    row = alone(world, "new", B.name)
+    assert ({"new": "uploads"}, B.id, None) == (row.sources, row.node_id, row.replaces)
+    with pytest.raises(NotFound, match="say its node with --node"):
+        alone(world, "new")
+    with pytest.raises(Conflict, match="no task would use a copy on b"):
+        alone(world, "uploads", B.name)
+    with pytest.raises(Invalid, match="not a valid name"):
+        alone(world, "a b", B.name)
 
 
 def test_into_finds_the_counterpart_and_never_the_source(world):

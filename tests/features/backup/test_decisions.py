@@ -180,7 +180,7 @@ def test_from_a_lost_node_colocated_data_comes_along_and_excluded_data_starts_em
     (row,) = planned(world.view, "web")
     assert ({part.name for part in row.parts}, row.empties) == ({"uploads", "queue"}, ("cache",))
     assert (row.replaces, row.node_id) == (A.id, B.id)
-    assert "  cache starts empty, because the backup does not have it" in described(world.view, row)
+    assert "  cache starts empty, because the copy does not have it" in described(world.view, row)
 
 
 def lost_from_amd64(spec, *others):

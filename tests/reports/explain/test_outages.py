@@ -170,7 +170,9 @@ def test_a_backup_on_a_node_is_offered_if_that_node_is_up(keeper):
     (run,) = lost(hosts).runs.values()
     run = evolve(run, phase=RunPhase.COMPLETE, message=f"NAME is kept on {keeper}")
     found = ways(evolve(hosts.view, runs=Map({run.service_id: run})))[1:-1]
-    expected = ["meshswarm volume restore shop_data NAME --node c"] if keeper == "c" else []
+    expected = (
+        ["meshswarm backup restore shop_data NAME --volume-only --node c"] if keeper == "c" else []
+    )
     assert expected == [path.command for path in found]
 
 

@@ -108,7 +108,7 @@ class ReplacedData:
             return {x.stem: codec.decode(x.read_bytes(), Restore, lenient=True) for x in files}
 
     async def _by_place(self) -> dict[str, Replaced]:
-        """Return the data whose transfer has ended. `volume restore` saves no row."""
+        """Return the data whose transfer has ended. Release 0.4 left volumes without a row."""
         volumes, rows = set(await self._data.own_names()), await asyncio.to_thread(self._rows)
         pairs = {(name, key) for key, row in rows.items() for name in row.names}
         pairs |= {

@@ -62,6 +62,8 @@ class Copy:
     """How far the WAL of databases is replayed; None for the end of the backup."""
     base: str = ""
     """For a snapshot of a streamed volume group, the backup from which `goal` is reached."""
+    record: KeptSnapshot | RetainedData | KeptBackup | None = None
+    """The entry of the state or of a node's list from which the copy is known."""
 
     @property
     def name(self) -> str:
@@ -112,6 +114,13 @@ def all_copies(
     return [_with_places(view, known, copy) for copy in found]
 
 
+def all_snapshots(view: View, group: VolumeGroup | None = None) -> list[Copy]:
+    """Return the snapshots of one group or of all, the newest first, even unusable ones."""
+    rows = [group] if group else sorted_groups(view)
+    found = (_of_snapshot(row, kept, {}) for row in rows for kept in row.kept)
+    return sorted(found, key=lambda copy: copy.content.started_at_ms)[::-1]
+
+
 def copy_at(origin: Origin, sizes: Mapping[str, int], reason: str) -> Copy:
     """Return the copy on a node that has these volumes and paths."""
     place = "" if origin.kind is OriginKind.SNAPSHOT else origin.node_id  # snapshots move
@@ -132,7 +141,8 @@ def _of_snapshot(
     reason = f"{kept.label}, at revision {kept.stack_revision}" if kept.stack else kept.label
     own = {name: sizes.get(key, {}).get(name, 0) for name in kept.names}
     goal = Goal(at_ms=kept.at_ms, position=kept.position) if kept.backup else None
-    return evolve(copy_at(origin, own, reason or "taken by hand"), goal=goal, base=kept.backup)
+    copy = copy_at(origin, own, reason or "taken by hand")
+    return evolve(copy, goal=goal, base=kept.backup, record=kept)
 
 
 def snapshot_name(row: VolumeGroup, name: str) -> str:
@@ -144,7 +154,7 @@ def _of_retained(view: View, node_id: NodeId, retained: RetainedData) -> Copy:
     at_ms = (retained.snapshot_label is None and retained.written_ms) or retained.at_ms
     origin = Origin(kind=OriginKind.ASIDE, node_id=node_id, key=retained.id, at_ms=at_ms)
     sizes = {name: retained.sizes.get(name, 0) for name in retained.volumes}
-    copy = copy_at(origin, sizes, _why_retained(view, node_id, retained))
+    copy = evolve(copy_at(origin, sizes, _why_retained(view, node_id, retained)), record=retained)
     return _expiring(copy, retained.at_ms) if retained.expires else copy
 
 
@@ -192,7 +202,8 @@ def _of_file(node_id: NodeId, kept: KeptBackup) -> Copy:
     volume, time, _ = name_parts(kept.name)
     at_ms = round(1_000 * datetime.fromisoformat(time).timestamp())
     origin = Origin(kind=OriginKind.FILE, node_id=node_id, key=kept.name, at_ms=at_ms)
-    return copy_at(origin, {volume: kept.size_bytes}, "kept by the volume's job")
+    copy = copy_at(origin, {volume: kept.size_bytes}, "kept by the volume's job")
+    return evolve(copy, record=kept)
 
 
 def _with_places(view: View, known: Sequence[Data], copy: Copy) -> Copy:

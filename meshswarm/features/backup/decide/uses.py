@@ -25,11 +25,13 @@ from meshswarm.model.backup import Opening, OriginKind, Part, Restore, is_inner_
 from meshswarm.model.host_data import below, device_path, is_path, is_within
 from meshswarm.model.node import Availability, Node
 from meshswarm.model.service import ServiceSpec
+from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import VOLUME_NAME
-from meshswarm.store.lookups.backups import Data, data_in, data_name, part_for, spec_named
+from meshswarm.store.lookups.backups import Data, data_in, data_name, data_of, part_for, spec_named
 from meshswarm.store.lookups.owners import Owners
-from meshswarm.store.lookups.volume_transfers import is_lost
+from meshswarm.store.lookups.standby_prospects import check_restore
+from meshswarm.store.lookups.volume_transfers import holders, is_lost, name_of, node_with
 from meshswarm.store.view import View
 
 Paths = Mapping[str, tuple[str, ...]]
@@ -52,6 +54,9 @@ class Choice:
     """Whether WAL is replayed up to `until_ms`. It is not if that time is a backup's name."""
     paths: Sequence[str] = ()
     node: Node | None = None
+    is_exact: bool = False
+    """Whether exactly `sources` are restored. Otherwise the data that belongs to them may come
+    along, and data that the copy lacks stays as it is."""
 
     def copy_for(self, view: View, data: Sequence[Data]) -> Copy:
         """Return the copy from which this data comes."""
@@ -66,6 +71,8 @@ class Choice:
 
 def plan_swaps(view: View, choice: Choice, into: str | None = None) -> list[Restore]:
     """Return the restores that put the chosen data back in place, or into the target `into`."""
+    if choice.is_exact:
+        return [_exactly(view, choice)]
     sources, paths = with_paths(view, choice)
     pairs = _in_place(view, choice, sources) if into is None else _into(view, choice, sources, into)
     rows: list[Restore] = []
@@ -99,7 +106,7 @@ def _refuse_emptied(choice: Choice, row: Restore, placed: Restore, group: Sequen
     """Refuse a restore away from a lost node if it would empty data that may exist elsewhere."""
     emptied = set(placed.names) - set(row.names) if choice.copy else ()
     for data in (data for data in group if data.name in emptied and not data.is_excluded):
-        way = "restore each volume: meshswarm volume restore VOLUME FILE --node NODE"
+        way = "restore each volume: meshswarm backup restore VOLUME FILE --volume-only --node NODE"
         if any(part_for(copy.content, data) for copy in choice.copies if copy.kind == BACKUP):
             way = f"first bring all data back: meshswarm backup restore {quote(data.name)}"
         elif row.origin is None:
@@ -154,6 +161,70 @@ def _restore(
     if is_sent and not row.empties:  # the database beside the dump may be newer
         row = evolve(row, imports=(), trials=())
     return restores.with_goal(evolve(row, origin=copy.origin, paths=only), copy.goal)
+
+
+# --- a single volume, or a volume group -----------------------------------------------------------
+
+
+def only_volume(view: View, copies: Sequence[Copy], name: str, node: str | None) -> Choice:
+    """Return the choice of one volume without its services. The volume need not exist yet."""
+    target, lost = _node_of_volume(view, name, node)
+    if not VOLUME_NAME.fullmatch(name):
+        raise Invalid(f"{name!r:.100} is not a valid name of a volume")
+    sources = [evolve(_volume_on(view, lost or target, name), services=())]
+    return Choice(name=name, sources=sources, copies=copies, node=view.nodes[target], is_exact=True)
+
+
+def whole_group(view: View, copies: Sequence[Copy], group: VolumeGroup) -> Choice:
+    """Return the choice of all volumes of a volume group, on its primary."""
+    sources = [_volume_on(view, group.primary, name) for name in group.names]
+    return Choice(name=group.title, sources=sources, copies=copies, is_exact=True)
+
+
+def _volume_on(view: View, node_id: NodeId, name: str) -> Data:
+    unused = Data(name=name, node_id=node_id, node=name_of(view, node_id), slots=(), services=())
+    data = next((x for x in data_in(view) if (x.name, x.node_id) == (name, node_id)), unused)
+    return evolve(data, is_excluded=False)
+
+
+def _node_of_volume(view: View, volume: str, named: str | None) -> tuple[NodeId, NodeId | None]:
+    """Return the node to restore onto, and the lost node whose place it takes, if any."""
+    target, held = node_with(view, volume, named, "--node", to_act=True), holders(view, volume)
+    if is_lost(view, target):
+        raise Conflict(
+            f"{name_of(view, target)} is down", hint="restore onto another node with --node NODE"
+        )
+    check_restore(view, volume, target)
+    if not held or target in held:
+        return target, None
+    lost = [node_id for node_id in held if is_lost(view, node_id)]
+    if len(lost) == 1:
+        return target, lost[0]
+    names = ", ".join(name_of(view, node_id) for node_id in lost or held)
+    if lost:
+        raise Conflict(
+            f"each of the lost nodes {names} had its own {volume}",
+            hint=f"give up all but one: meshswarm volume forget {volume} --node NODE",
+        )
+    raise Conflict(
+        f"{volume} is on {names}, so no task would use a copy on {name_of(view, target)}",
+        hint="restore it where it is, and then use `meshswarm volume move`",
+    )
+
+
+def _exactly(view: View, choice: Choice) -> Restore:
+    """Return the restore of the chosen volumes. Those that the copy lacks start empty."""
+    copy, home = choice.copy_for(view, choice.sources), choice.sources[0].node_id
+    assert home is not None, "these choices have a node"
+    # A file fits any volume, as when it fills a staging copy.
+    others = [data_of(part) for part in copy.content.parts if copy.kind == FILE]
+    given = {data.name: [data, *others] for data in choice.sources}
+    if (row := _restore(view, copy, choice.sources, home, given, {})) is None:
+        raise _lacks(choice)
+    row = evolve(row, empties=tuple(name for name in given if name not in row.names))
+    if choice.node is None or choice.node.id == home:
+        return row
+    return evolve(row, node_id=choice.node.id, replaces=home)
 
 
 # --- where the data goes ------------------------------------------------------------------------
@@ -241,8 +312,8 @@ def _targets(view: View, choice: Choice, sources: Sequence[Data], into: str) -> 
         raise Invalid(f"{into!r:.100} is not a valid name of a volume")
     if choice.paths:
         raise NotFound(f"there is no volume {into} for single files", hint="use --to FILE")
-    node = view.nodes[_node_for(view, choice, choice.copy_for(view, sources), sources)]
-    return [Data(name=into, node_id=node.id, node=node.name, slots=(), services=())]
+    node_id = _node_for(view, choice, choice.copy_for(view, sources), sources)
+    return [_volume_on(view, node_id, into)]
 
 
 def _refuse_shared(view: View, target: Data, choice: Choice, into: str) -> None:

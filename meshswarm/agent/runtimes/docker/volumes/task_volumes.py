@@ -284,7 +284,7 @@ class Volumes:
                 )
                 raise RuntimeFailure(Reason.MOUNT_FAILED, message)
             if mount.source in assignment.kept_volumes:
-                restore = f"Restore it with `meshswarm volume restore {mount.source} FILE`"
+                restore = f"Restore it with `meshswarm backup restore {mount.source}`"
                 raise DataGone(str(mount.source), self._node_name, restore)
             return []
         if (folder := folders.in_group(found)) and not assignment.volume_group:

@@ -1,1 +1,0 @@
-"""`meshswarm volume backup`, `volume restore` and `volume backups`."""
