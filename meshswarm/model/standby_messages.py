@@ -21,7 +21,6 @@ LIST_RETAINED = "standby.asides"
 SNAPSHOT_SIZES = "standby.snapshot_sizes"
 """A client's call without a body. The answer has the bytes of each volume, by `SET/SNAPSHOT`."""
 
-READ_RETAINED = "standby.read_aside"
 """A client's stream with an `RetainedOrder`. Each chunk has a piece of the volume's tar archive as
 its payload. The last chunk has no payload, and the archive's length as its body."""
 

@@ -8,7 +8,6 @@ from meshswarm.model.postgres import EXAMINE, FOLLOW, Examination
 from meshswarm.model.standby_messages import (
     CONVERT_RETAINED,
     LIST_RETAINED,
-    READ_RETAINED,
     REMOVE_RETAINED,
     SNAPSHOT_SIZES,
     STATUS,
@@ -48,9 +47,6 @@ METHODS = {
     LIST_RETAINED: NodeMethod(need=Need(AccessRole.VIEW)),
     CONVERT_RETAINED: NodeMethod(need=Need(AccessRole.ADMIN, "converting retained data")),
     SNAPSHOT_SIZES: NodeMethod(need=Need(AccessRole.VIEW)),
-    READ_RETAINED: NodeMethod(
-        need=Need(AccessRole.DEPLOY, "reading retained data"), check_client=_check_volumes
-    ),
     REMOVE_RETAINED: NodeMethod(
         need=Need(AccessRole.DEPLOY, "removing retained data"),
         check_client=_check_volumes,

@@ -1,9 +1,7 @@
 """A pool of release 0.6 keeps its contract on real btrfs, with a real engine."""
 
 import asyncio
-import io
 import os
-import tarfile
 from contextlib import AsyncExitStack
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,7 +13,7 @@ import pytest
 from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import Filling
 from meshswarm.agent.volumes.data import VolumeData
-from meshswarm.errors import Conflict, NotFound, Unavailable
+from meshswarm.errors import Conflict, Unavailable
 from meshswarm.features.standby.agent.old_pool import btrfs, storage
 from meshswarm.features.standby.agent.old_pool.btrfs_pool import BtrfsPool
 from meshswarm.features.standby.agent.old_pool.groups import OldPrimaries
@@ -219,13 +217,6 @@ async def test_data_is_retained_until_it_is_removed_and_then_the_pool_goes(host,
         retained["epoch"],
         list(retained["volumes"]),
     )
-    *chunks, end = [piece async for piece in retained_data.read(order(retained["id"], host.name))]
-    archive = b"".join(chunk.payloads[0] for chunk in chunks)
-    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-        assert (len(archive), b"words") == (end.body, tar.extractfile("./last").read())
-    for wrong in (order("..", host.name), order(retained["id"], "..")):
-        with pytest.raises(NotFound):
-            await anext(retained_data.read(wrong))
     with pytest.raises(Conflict, match="name all volumes"):
         await retained_data.remove(order(retained["id"], "other"))
     await retained_data.remove(order(retained["id"], host.name))

@@ -1,30 +1,27 @@
-"""Let clients list, read and remove this node's retained data, and let restores use its copies."""
+"""Let clients list and remove this node's retained data, and let restores use its copies."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, aclosing
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Protocol
 
 from attrs import evolve
 
-from meshswarm.agent.volumes import folders
-from meshswarm.errors import Conflict, Invalid, NotFound
+from meshswarm.errors import Conflict
 from meshswarm.features.standby.agent.mirrored.mirror_pool import OPENED, MirrorPool
 from meshswarm.features.standby.agent.old_pool.btrfs_pool import BtrfsPool
-from meshswarm.features.standby.agent.pools import system
 from meshswarm.features.standby.agent.pools.group_volumes import names_in
 from meshswarm.features.standby.agent.pools.health import PoolHealth
 from meshswarm.features.standby.agent.pools.retained import retained_in, snapshot_sizes
 from meshswarm.formats import codec
 from meshswarm.mesh.endpoint import Endpoint
-from meshswarm.mesh.node_links import serve_call, serve_stream
-from meshswarm.mesh.requests import Chunk, Reply, Request
+from meshswarm.mesh.node_links import serve_call
+from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.backup import Origin, OriginKind
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.standby_messages import (
     LIST_RETAINED,
-    READ_RETAINED,
     REMOVE_RETAINED,
     SNAPSHOT_SIZES,
     RetainedData,
@@ -65,7 +62,6 @@ class RetainedCalls:
         """Answer the calls of clients."""
         serve_call(endpoint, LIST_RETAINED, self.listed)
         serve_call(endpoint, SNAPSHOT_SIZES, self._snapshot_sizes)
-        serve_stream(endpoint, READ_RETAINED, self.read)
         serve_call(endpoint, REMOVE_RETAINED, self.remove)
 
     async def listed(self, request: Request) -> Reply:
@@ -81,28 +77,6 @@ class RetainedCalls:
     async def _snapshot_sizes(self, request: Request) -> Reply:
         async with self._pool.used():
             return Reply(await asyncio.to_thread(snapshot_sizes, self._pool.root / "sets"))
-
-    async def read(self, request: Request) -> AsyncIterator[Chunk]:
-        """Yield the archive of one volume, and then its length."""
-        order, length = codec.structure(request.body, RetainedOrder), 0
-        if len(order.volumes) != 1:
-            raise Invalid("an archive has exactly one volume")
-        pool = await pool_with(self._pools, order.id)
-        async with pool.used():
-            retained = await self._find(pool, order)
-            if retained is None or order.volumes[0] not in retained.volumes:
-                raise NotFound(
-                    f"{order.volumes[0]:.100} is not retained as {order.id:.100}",
-                    hint="meshswarm backup ls",
-                )
-            command = folders.packing(
-                pool.root / "asides" / retained.id / "volumes" / order.volumes[0]
-            )
-            async with aclosing(system.output_of(*command)) as pieces:
-                async for piece in pieces:
-                    length += len(piece)
-                    yield Chunk(None, (piece,))
-        yield Chunk(length)
 
     async def remove(self, request: Request) -> Reply:
         """Delete retained data, unless it is gone already."""

@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
@@ -45,14 +45,6 @@ async def run(program: str, *arguments: object) -> str:
     """Run a program, and return the beginning of its output."""
     async with running(program, *arguments) as process:
         return _words((await process.communicate())[0])
-
-
-async def output_of(program: str, *arguments: object) -> AsyncGenerator[bytes]:
-    """Yield the pieces of a program's output. They end with an error unless they are all."""
-    async with running(program, *arguments) as process:
-        assert process.stdout is not None
-        while piece := await process.stdout.read(PIECE_BYTES):
-            yield piece
 
 
 @contextmanager
