@@ -8,7 +8,7 @@ from meshswarm.errors import Conflict
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeRole
-from meshswarm.model.standby import LEASE_S, CopyState, TakeoverKind
+from meshswarm.model.standby import SHORT_LEASE_S, CopyState, TakeoverKind
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments
 from meshswarm.store.commands import Command, RemoveService
@@ -155,7 +155,7 @@ def test_the_primary_gets_a_task_with_a_lease_and_the_standby_gets_the_images() 
     world = StandbyWorld.with_db()
     primary, standby, other = (SentAssignments(node.id).all(world.view) for node in (A, B, C))
     (task,) = primary.upserts
-    assert (world.row.id, LEASE_S) == (task.volume_group, task.spec.stop_after_s)
+    assert (world.row.id, SHORT_LEASE_S) == (task.volume_group, task.spec.stop_after_s)
     assert [(world.row, ())] == [(group.row, group.images) for group in primary.volume_groups or ()]
     assert ["db"] == [
         image.image for group in standby.volume_groups or () for image in group.images

@@ -51,7 +51,8 @@ def test_the_last_write_on_a_disk_never_shrinks_the_loss(written_ms):
 @pytest.mark.parametrize("lost_ms", [0, 100])
 def test_a_figure_that_release_0_5_has_corrected_is_not_believed(lost_ms):
     world = after_a_power_cut()
-    last = evolve(world.row.last_switch, lost_ms=lost_ms, is_measured=True, is_final=False)
+    last = evolve(world.row.last_switch, lost_ms=lost_ms, copied_ms=COPIED_MS)
+    last = evolve(last, is_measured=True, is_final=False)
     row = evolve(world.row, last_switch=last)
     world.view = evolve(world.view, volume_sets=world.view.volume_sets.set(row.id, row))
     assert problem(world, Code.WRITES_LOST).headline.startswith("data lost all writes after ")
@@ -213,7 +214,7 @@ def test_a_refused_failback_says_what_is_in_the_way():
 
 def test_a_long_sentence_about_a_loss_counts_the_further_volumes():
     world = after_a_power_cut()
-    unknown = evolve(world.row.last_switch, lost_ms=None, source_name="garage")
+    unknown = evolve(world.row.last_switch, lost_ms=None, copied_ms=COPIED_MS, source_name="garage")
     row = evolve(world.row, names=("data", "files", "mail", "wal"))
     said = losses_in_words(world.view, row, [unknown])
     assert said.startswith("data (with 3 more) lost all writes after ")

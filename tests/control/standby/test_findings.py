@@ -203,7 +203,7 @@ def test_volumes_that_cannot_form_a_volume_group_lack_their_standby():
 
 
 def test_an_obstacle_and_a_low_pool_are_alerts():
-    world = pair()
+    world = StandbyWorld.with_db()
     world.do(primary_report(world.row, obstacle="data is gone"))
     describe(
         world,
@@ -211,7 +211,7 @@ def test_an_obstacle_and_a_low_pool_are_alerts():
         volume_pool=PoolFacts(mirror_obstacle="", low_space="the volume pool has only 1 MiB free"),
     )
     assert 2 == len(alert_changes(world.view, world.now_ms)[0].put)
-    assert ["error", "warning"] == [level for level, _, _ in doctor(world)]
+    assert ["error"] == [level for level, _, _ in doctor(world)]
     assert "a cannot set up or copy data: data is gone" in said(world)
     assert ["volume_pool_low", "volume_blocked"] == list(alerts(world))
 

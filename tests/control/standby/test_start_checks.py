@@ -125,6 +125,7 @@ def test_a_takeover_prefers_a_copy_that_can_start_within_max_loss(alone_ms, cand
 
 def test_a_volume_group_that_was_saved_from_a_shutdown_moves_on_at_its_first_failure():
     world = without_candidate()
+    world.wait(1_000)
     world.do(AnnounceShutdown(node_id=A.id, incarnation=1))
     world.take_last_snapshot()
     world.offer(B)

@@ -67,6 +67,7 @@ def test_without_an_offer_the_task_stays_with_its_node() -> None:
 
 
 def _leave_out(world):
+    world.slow.add(A.id)  # it is cut off, so it names no standby again
     for command in leaving_out(world.view, [A.id]):
         world.do(command)
 
@@ -90,6 +91,7 @@ def test_a_manager_that_has_rejoined_is_replaced_as_usual():
     _leave_out(world)
     node = world.view.nodes[A.id]
     same = {key: getattr(node, key) for key in ("name", "role", "address", "labels", "description")}
+    world.slow.clear()
     world.do(RegisterNode(node_id=A.id, incarnation=node.incarnation + 1, **same))
     _lose_primary(world).offer(B)
     assert B.id == world.row.primary
@@ -204,6 +206,7 @@ def test_a_drain_leaves_the_task_running_until_a_copy_is_whole() -> None:
     world = StandbyWorld.with_db()
     world.kill(B)
     world.wait(5_000)
+    world.slow.add(C.id)
     world.do(DRAIN)
     world.wait(60_000)
     assert ({"db.1": "a"}, 1) == (world.running(), len(world.view.tasks))

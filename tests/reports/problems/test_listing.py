@@ -43,13 +43,13 @@ def exempt(world):
 
 
 def status(world):
-    return summary(world.view, (), world.now_ms)[:-2]
+    lines = summary(world.view, (), world.now_ms)
+    return [line for line in lines if not line.startswith("note:")][:-2]
 
 
 def test_a_lost_host_is_one_line_with_one_more_for_the_app_from_the_cut_to_its_return():
-    world = exempt(StandbyWorld.with_db())
-    assert "all is well" == summary(world.view, (), world.now_ms)[0]
     world = exempt(StandbyWorld.with_db(WITH_LOSS))
+    assert "all is well" == summary(world.view, (), world.now_ms)[0]
     world.withdraw(B, 6_000)
     world.kill(A)
     world.wait(6_000)
@@ -117,6 +117,7 @@ def test_all_is_not_well_until_the_first_copy_can_take_over():
     world = StandbyWorld(A, B, C)
     world.slow = {B.id, C.id}
     world.deploy(stateful("db", "data"))
+    world.wait(60_000)
     assert {"standby_copying/data": ""} == troubles(exempt(world).view, world.now_ms)
 
 
