@@ -24,9 +24,8 @@ BITES = {
     mistakes.skips_a_write: (1, "a state that never existed"),
     mistakes.restores_nothing: (3, "its restore should have undone"),
     mistakes.names_a_standby_that_catches_up: (2, LACKS),
-    mistakes.goes_on_alone: (9, LACKS),
     mistakes.trusts_a_withdrawn_standby: (9, "a takeover lacks synced writes of epoch"),
-    mistakes.loses_without_consent: (9, "nobody agreed"),
+    mistakes.loses_without_consent: (2, "nobody agreed"),
     mistakes.understates_the_loss: (9, "loses .* but .* are stated"),
     mistakes.retains_nothing: (9, "no node has retained the writes"),
     mistakes.retains_no_snapshot: (1, "no node has retained the snapshot"),
@@ -85,6 +84,7 @@ async def links(faults, host, lasts_ms):
 
 AIMED = {
     mistakes.leaves_tasks_on_a_dead_mount: (MirrorFaults.kill_mirror, "does not answer"),
+    mistakes.goes_on_alone: (MirrorFaults.isolate, LACKS),
     standbys.offers_while_bound: (MirrorFaults.block_mesh, TWO),
     standbys.goes_on_promising: (MirrorFaults.block_mesh, TWO),
     standbys.switches_without_waiting: (promises_then_host, TWO),
