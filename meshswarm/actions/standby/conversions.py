@@ -116,9 +116,11 @@ def _steps(view: View, row: VolumeGroup, data_bytes: int | None) -> Iterator[str
         yield f"restart {listed(services)} once"
 
 
-def check_releases(view: View, rows: Sequence[VolumeGroup]) -> None:
-    """Raise `Conflict` unless the managers and the nodes of these groups run this release."""
-    if names := sorted({name for row in rows for name in late_nodes(view, row)}):
+def check_releases(view: View, rows: Sequence[VolumeGroup], sizes: Sizes) -> None:
+    """Raise `Conflict` unless the managers and the nodes with old data run this release."""
+    nodes = (x for x in view.nodes.values() if x.role is NodeRole.MANAGER or x.id in sizes.retained)
+    late = {node.name for node in nodes if is_earlier(node)}
+    if names := sorted(late.union(*(late_nodes(view, row) for row in rows))):
         raise Conflict(
             f"nothing was converted, since release 0.6 still runs on {listed(names)}",
             hint="upgrade those hosts first: `meshswarm help upgrade`",

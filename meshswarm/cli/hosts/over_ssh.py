@@ -189,7 +189,7 @@ def convert_volumes(options: Options, chosen: Choices) -> None:
     if not rows and not sizes.retained:
         say("no volume group of release 0.6 is left")
         return
-    conversions.check_releases(view, rows)
+    conversions.check_releases(view, rows, sizes)
     plan = Plan(steps=conversions.planned(view, rows, sizes))
     if agree(plan, yes=chosen.yes, dry_run=chosen.dry_run):
         _convert(rows, asking, chosen)

@@ -4,6 +4,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.waiting import wait
+from meshswarm.model.standby_messages import RetainedData
 from meshswarm.store.topics.standby import ReportConversion
 from tests.cli.volumes.standby_cluster import DB, Cluster
 
@@ -87,3 +88,11 @@ def test_a_primary_of_the_old_release_is_named(old):
     old.describe("n1", meshswarm_version="0.6.0")
     assert CONFLICT == old.run(f"{COMMAND} --yes")
     assert ("release 0.6 still runs on n1" in old.err, []) == (True, old.converting)
+
+
+def test_retained_data_on_a_node_of_the_old_release_is_not_passed_over(cluster):
+    cluster.describe("n3", meshswarm_version="0.6.0")
+    data = RetainedData(id="g.1", group_id="g", epoch=1, volumes=("t_data",), at_ms=1)
+    cluster.retained_data["n3"] = (data, ())
+    assert CONFLICT == cluster.run(f"{COMMAND} --yes")
+    assert "release 0.6 still runs on n3" in cluster.err
