@@ -123,7 +123,7 @@ def check_releases(view: View, rows: Sequence[VolumeGroup], sizes: Sizes) -> Non
     if names := sorted(late.union(*(late_nodes(view, row) for row in rows))):
         raise Conflict(
             f"nothing was converted, since release 0.6 still runs on {listed(names)}",
-            hint="upgrade those hosts first: `meshswarm help upgrade`",
+            hint="upgrade those hosts first: `meshswarm help upgrade-notes`",
         )
 
 
