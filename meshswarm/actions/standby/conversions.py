@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from attrs import Factory, frozen
 
 from meshswarm.actions.events import Tell, info, warning
-from meshswarm.actions.standby.takeovers import retained_data
+from meshswarm.actions.standby.takeovers import ask_nodes
 from meshswarm.actions.volumes.survey import survey
 from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import TABLES, latest_of, views, wait
@@ -18,11 +18,12 @@ from meshswarm.formats.text_codes import in_words
 from meshswarm.formats.wording import count, listed, seconds, size
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import ItemKind
-from meshswarm.model.node import NodeRole, NodeState
+from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.standby import VolumeGroup
-from meshswarm.model.standby_messages import CONVERT_RETAINED
+from meshswarm.model.standby_messages import CONVERT_RETAINED, LIST_RETAINED, RetainedData
 from meshswarm.store.lookups.backups import restores_under_way
 from meshswarm.store.lookups.standby import find_volume_group, members_of
+from meshswarm.store.lookups.streams import has_pool
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.standby import ConvertVolumeGroup
 from meshswarm.store.versions import RELEASE, is_earlier, managers_know
@@ -76,10 +77,19 @@ async def measure(client: Client, view: View) -> Sizes:
         if len(sizes) == len(row.names):
             groups[row.id] = sum(sizes)
     streamed = {row.id for row in view.volume_sets.values() if row.policy.streams}
-    for node, data in (await retained_data(client, view))[0]:
+    for node, data in (await _retained(client, view))[0]:
         if data.is_unconverted or (is_earlier(node) and data.group_id not in streamed):
             retained[node.id] += data.size_bytes or 0
     return Sizes(groups=groups, retained=retained)
+
+
+async def _retained(
+    client: Client, view: View
+) -> tuple[list[tuple[Node, RetainedData]], dict[str, str]]:
+    """Return the nodes' retained data, and by their names why the others gave no answer."""
+    nodes = filter(has_pool, view.nodes.values())
+    answers, silent = await ask_nodes(client, nodes, LIST_RETAINED, list[RetainedData], SIZES_S)
+    return [(view.nodes[on], data) for on, own in answers.items() for data in own], silent
 
 
 def planned(view: View, rows: Sequence[VolumeGroup], sizes: Sizes) -> dict[str, list[str]]:
@@ -164,7 +174,9 @@ async def _convert_retained(client: Client, tell: Tell) -> list[str]:
     if not managers_know(view, RELEASE):
         return failures
     staying = [row.id for row in unconverted(view)]
-    found, _ = await retained_data(client, view)
+    found, silent = await _retained(client, view)
+    for name, why in sorted(silent.items()):
+        tell(warning(f"retained data on {name} is not converted, if it has any: {why}"))
     old = {node.id for node, data in found if data.is_unconverted and data.group_id not in staying}
     for node in (node for node in view.sorted_nodes() if node.id in old):
         try:
