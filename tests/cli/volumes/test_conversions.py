@@ -93,6 +93,6 @@ def test_a_primary_of_the_old_release_is_named(old):
 def test_retained_data_on_a_node_of_the_old_release_is_not_passed_over(cluster):
     cluster.describe("n3", meshswarm_version="0.6.0")
     data = RetainedData(id="g.1", group_id="g", epoch=1, volumes=("t_data",), at_ms=1)
-    cluster.retained_data["n3"] = (data, ())
+    cluster.retained_data["n3"] = data
     assert CONFLICT == cluster.run(f"{COMMAND} --yes")
     assert "release 0.6 still runs on n3" in cluster.err
