@@ -1,7 +1,7 @@
 """The recipes of the manual's topic `databases` work with the real programs.
 
 All recipes run as one stack on one node, and share one backup. Only the timing of the health checks
-differs from the page. `plain` is a further service with PostgreSQL's image, which has no dump.
+differs from the page. `plain` is a further service with PostgreSQL's image, without a dump or an archive.
 """
 
 import os
@@ -69,6 +69,7 @@ def stack_of_page():
     services["plain"] = {
         "image": services["db"]["image"],
         "environment": services["db"]["environment"],
+        "command": "-c wal_level=minimal -c max_wal_senders=0",
         "volumes": [f"plain:{postgres.DATA}"],
     }
     stack["volumes"]["plain"] = None
@@ -88,6 +89,9 @@ class Shop:
         with pytest.raises(RuntimeError) as raised:
             self.inside(service, script)
         assert reason in str(raised.value).rpartition(script)[2]
+
+    def doctor(self):
+        return " ".join(self.dev.try_("doctor").stdout.split())
 
     def command(self, service, key):
         """Return the service's `before` or `restore`, as its shell gets it."""
@@ -117,7 +121,8 @@ def shop():
         create_cheap_repository(hosts.folder / "repository", "correct horse")
         options = (f"--passphrase-file={passphrase}", "--schedule=off", "--drill=off")
         made.dev.run("backup", "enable", str(hosts.folder / "repository"), *options)
-        made.findings = made.dev.try_("doctor").stdout
+        eventually(lambda: "`wal_level` is minimal" in made.doctor())
+        made.findings = made.doctor()
         made.dev.run("service", "rm", "shop_plain")
         for service, script in WRITE.items():
             made.inside(service, script)
@@ -129,7 +134,7 @@ def shop():
 
 
 def test_doctor_warns_only_of_the_database_without_a_dump(shop):
-    warned = re.findall(r"(\w+) runs (\w+) without a standby", " ".join(shop.findings.split()))
+    warned = re.findall(r"(\w+) runs (\w+) without a standby", shop.findings)
 
     assert [("shop_plain", "PostgreSQL")] == warned
 

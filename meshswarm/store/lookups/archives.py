@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from attrs import evolve, frozen
 
 from meshswarm.ids import NodeId
-from meshswarm.model.backup import TRIAL
+from meshswarm.model.backup import TRIAL, Backup, Part
 from meshswarm.model.databases import POSTGRES, POSTGRES_HOME, database_of, startup_of
 from meshswarm.model.host_data import is_within
 from meshswarm.model.service import ServiceSpec, TaskSpec
@@ -137,18 +137,41 @@ def abandoned(view: View) -> list[ArchivedVolume]:
 
 
 def lacks_base(view: View, database: Database) -> bool:
-    """Return whether the database's WAL is archived, but its newest backup cannot use it."""
+    """Return whether a backup must begin, since the newest one cannot use the database's WAL."""
     archive, volume = database.archive, database.volume
     runs = archive.line and not archive.failure and tasks_using(view, database.node_id, [volume])
-    parts = (x for backup in newest_first(view) for x in backup.parts if x.name == volume)
-    newest = next((part.recovery for part in parts if part.snapshot), None)
-    return bool(runs) and (newest is None or newest.line != archive.line)
+    newest = next((part.recovery for _, part in _saved(view, volume)), None)
+    if not runs or (newest is not None and newest.line == archive.line):
+        return False
+    return database.row is None or not any(_is_blank(view, x) for x in databases_in(view))
+
+
+def _saved(view: View, volume: str) -> Iterator[tuple[Backup, Part]]:
+    rows = newest_first(view)
+    return ((row, x) for row in rows for x in row.parts if x.name == volume and x.snapshot)
+
+
+def _is_blank(view: View, database: Database) -> bool:
+    """Return whether the volume has another database than its backups, and no restore has made it.
+
+    Its user may be about to restore the newest backup, which must then not be of the empty one.
+    """
+    saved = ((row, x.recovery) for row, x in _saved(view, database.volume) if x.recovery)
+    backup, base = next(saved, (None, None))
+    if backup is None or base is None or not (database.row and database.archive.line):
+        return False
+    restores = (row for row in view.restores.values() if row.swaps and not row.failure)
+    later = (row for row in restores if row.started_at_ms > backup.started_at_ms)
+    is_restored = any(database.volume in row.names for row in later)
+    return base.server.system != database.archive.system and not is_restored
 
 
 def why_not_archived(view: View) -> dict[str, str]:
-    """Return why each database without an archive can be restored only to its backups."""
-    return {
-        database.volume: why
-        for database in databases_in(view)
-        if (why := database.obstacle or (database.row.obstacle if database.row else ""))
-    }
+    """Return why each database without a usable archive can be restored only to its backups."""
+    found = {}
+    for database in databases_in(view):
+        if why := database.obstacle or (database.row and database.row.obstacle):
+            found[database.volume] = why
+        elif _is_blank(view, database):
+            found[database.volume] = "it has started empty, and needs a restore or `backup run`"
+    return found

@@ -51,9 +51,11 @@ class Shop(World):
         web = evolve(stateful("shop_web", "uploads", standby=JOINT), stack="shop")
         super().__init__(db or postgres(), web)
 
-    def archive(self, line="x", by=None, **fields):
+    def archive(self, line="x", by=None, system=BASE.server.system, **fields):
         database = archives.archived(self.view)["rows"]
-        row = evolve(database.row, archive=Archive(line=line, until_ms=self.now_ms), **fields)
+        row = evolve(
+            database.row, archive=Archive(line=line, system=system, until_ms=self.now_ms), **fields
+        )
         return self.propose(commands.RecordArchive(node_id=by or database.node_id, row=row)).error
 
     @property
@@ -184,6 +186,17 @@ def test_a_removed_service_keeps_its_line_until_backups_are_off():
 
     world.do(commands.PutBackupPlan(plan=evolve(backups.find_plan(world.view), is_enabled=False)))
     assert ["rows"] == [row.volume for row in archives.abandoned(world.view)]
+
+
+@pytest.mark.parametrize(("system", "is_due"), [(BASE.server.system, True), (77, False)])
+def test_a_new_line_gets_a_base_unless_its_database_has_started_empty(system, is_due):
+    """After `down -v` and `up`, the newest backup must still be the one that the user wants."""
+    world = Shop()
+    world.base()
+    world.archive("next", system=system)
+
+    assert is_due == archives.lacks_base(world.view, archives.archived(world.view)["rows"])
+    assert is_due != ("backup run" in archives.why_not_archived(world.view).get("rows", ""))
 
 
 def test_only_a_time_within_the_last_days_replays_wal():
