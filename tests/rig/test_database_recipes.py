@@ -1,7 +1,7 @@
 """The recipes of the manual's topic `databases` work with the real programs.
 
 All recipes run as one stack on one node, and share one backup. Only the timing of the health checks
-differs from the page. `plain` is a further service with PostgreSQL's image, without a dump or an archive.
+differs from the page. `plain` is a further PostgreSQL, without a dump or an archive.
 """
 
 import os

@@ -21,8 +21,8 @@ from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.versions import WITH_ARCHIVES, is_earlier, managers_know
 from meshswarm.store.view import View
 
-_OWN_HOMES = ("/bitnami/postgresql", "/home/postgres/pgdata")
-"""Where Bitnami's image and those that are built on Spilo keep their data."""
+_HOMES = (POSTGRES_HOME, "/bitnami", "/home/postgres")
+"""Where the official image, Bitnami's and those that are built on Spilo keep their data."""
 
 
 @frozen(kw_only=True)
@@ -99,11 +99,11 @@ def _database(view: View, volume: str, node_id: NodeId) -> Database:
 def _data_mount(task: TaskSpec) -> Mount | None:
     """Return the mount that probably has `PGDATA`. Only the node sees the image's variables."""
     written = [mount for mount in task.mounts if not mount.read_only]
-    places = (task.environment.get("PGDATA"), f"{POSTGRES_HOME}/data", *_OWN_HOMES)
+    places = (task.environment.get("PGDATA"), f"{POSTGRES_HOME}/data")
     for place in filter(None, places):
         if around := [mount for mount in written if is_within(place, mount.target)]:
             return max(around, key=lambda mount: len(mount.target))
-    inside = (mount for mount in written if is_within(mount.target, POSTGRES_HOME))
+    inside = (mount for mount in written for home in _HOMES if is_within(mount.target, home))
     return min(inside, key=lambda mount: len(mount.target), default=None)
 
 
