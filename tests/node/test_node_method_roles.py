@@ -26,18 +26,21 @@ LOWEST_ROLE = {
         "registry.check copy.read_opened copy.remove_replaced standby.examine "
         "restore.discard restore.put restore.stage standby.remove_aside"
     ),
-    AccessRole.ADMIN: "disk.build_cache image.tidy overlay.try repository.check repository.open",
+    AccessRole.ADMIN: (
+        "disk.build_cache image.tidy overlay.try repository.check repository.open "
+        "standby.convert_retained"
+    ),
     None: (
         "backup.keep entry.answering entry.counts image.offer image.read load.command load.usage "
         "repository.discard repository.execute repository.fetch repository.save repository.unlock "
-        "image.keep registry.digest registry.prefetch standby.poll standby.send entry.answers "
+        "image.keep registry.digest registry.prefetch entry.answers repository.release "
         "transfer.describe transfer.send transfer.work copy.read standby.follow repository.ship"
     ),
 }
 """The methods by the lowest role that may use them. Those under None are for no client."""
 
 FOR_WORKERS = {"backup.make", "image.offer", "image.read", "transfer.describe", "transfer.send"}
-FOR_WORKERS |= {"standby.poll", "standby.send", "standby.follow", "copy.read", "entry.answering"}
+FOR_WORKERS |= {"standby.follow", "copy.read", "entry.answering"}
 
 
 def callers():
