@@ -58,7 +58,6 @@ services:
 volumes: {{data: }}""")
         code = self.cluster.run(f"{command} -f {file} -p t --resolve-image never")
         self.said = self.cluster.err
-        self.cluster.settle(20)
         return code
 
     @property
