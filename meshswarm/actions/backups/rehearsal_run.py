@@ -135,7 +135,7 @@ async def _request(client: Client, task_id: TaskId, route: RouteRequest) -> Fail
 
 
 async def _fault_of(client: Client, task_id: TaskId, route: RouteRequest) -> str:
-    """Send the request once. Errors of the way to the node say nothing of the task, and pass."""
+    """Send the request once, and return its fault. Raise if the node cannot be asked."""
     answer, connection = b"", PipeRequest(kind=PipeKind.CONNECT, port=route.port)
     try:
         async with client.pipe(task_id, connection) as pipe:

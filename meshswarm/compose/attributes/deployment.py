@@ -316,7 +316,7 @@ OWN_STACK: Rows = (
     yes(
         "x-meshswarm.rehearse",
         value_types.flag,
-        "true: each release first runs on a copy of the data; false: none (those with a migration)",
+        "Whether releases first run on a copy of the data (only those that change a migration)",
     ),
 )
 
