@@ -100,7 +100,7 @@ def _of_unnamed(view: View, held: HeldVolumes) -> Iterator[GroupFinding]:
     row = next(filter(None, map(groups_by_volume(view).get, sorted(places_of(held)))), None)
     severity = NOTE if row and row.policy.streams else WARNING
     found = partial(GroupFinding, subject=held.key, severity=severity)
-    if row and unnamed_home(view, held):
+    if row and not row.is_unconverted and unnamed_home(view, held):
         said = f"the unnamed volumes of {held.key} would be empty after a takeover"
         yield found(Code.UNNAMED_VOLUMES, headline=said, reason="a standby copies only named ones")
     if left := sorted(

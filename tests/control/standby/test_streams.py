@@ -164,7 +164,7 @@ def remove_service(world):
     world.wait(1_000)
 
 
-@pytest.mark.parametrize("policy", [STREAMS, StandbyPolicy()], ids=["postgres", "snapshots"])
+@pytest.mark.parametrize("policy", [STREAMS, StandbyPolicy()], ids=["postgres", "mirror"])
 def test_after_down_compose_may_write_on_a_silent_host_so_a_person_decides(policy):
     world = StandbyWorld.with_db(policy)
     if policy.streams:
@@ -179,6 +179,8 @@ def test_after_down_compose_may_write_on_a_silent_host_so_a_person_decides(polic
         assert "Docker Compose" in said.text
         assert "meshswarm volume takeover data" == said.command
     world.do(AcceptLoss(id=world.row.id, takeover=world.row.takeover.number))
+    if not policy.streams:  # a mirror's standby makes its offer only after the consent
+        world.offer(B)
     assert ({"db.1": "b"}, None) == (world.running(), world.row.last_switch.lost_ms)
 
 

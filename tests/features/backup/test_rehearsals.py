@@ -24,6 +24,7 @@ from meshswarm.store.topics.backups import BeginRestores, CloseRestore, MarkOpen
 from meshswarm.store.topics.standby import KeepSnapshot
 from tests.features.backup.test_copies import SHOP, of
 from tests.features.backup.test_decisions import World
+from tests.support.builders import node
 from tests.support.standby_world import ONE_COPY, A, StandbyWorld
 
 DB, WEB = of("shop"), of("shop", "web", "files")
@@ -206,4 +207,4 @@ def test_a_clone_is_rehearsed_only_on_its_own_node_and_within_the_overlay():
     with pytest.raises(Conflict, match="no node can run the copy"):
         planned(world, large, copy=copy, must_clone=True)
     with pytest.raises(Conflict, match="outside the overlay"):
-        rehearsals.clone_node(StandbyWorld().view, world.row)
+        rehearsals.clone_node(StandbyWorld(node("a")).view, world.row)
