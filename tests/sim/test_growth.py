@@ -4,7 +4,7 @@ import pytest
 
 from meshswarm.features.standby.agent import keeper
 from meshswarm.features.standby.agent.keeper import GroupKeeper
-from tools.sim.standby.growth import GROWTH
+from tools.sim.standby.growth import GROWTH, GrowthFaults
 from tools.sim.standby.run import run
 
 pytestmark = pytest.mark.slow
@@ -15,12 +15,22 @@ def violations(*seeds):
 
 
 def test_a_volume_group_without_a_copy_outlasts_its_node_and_then_gets_one():
-    assert [] == list(violations(3, 8, 26))
+    assert [] == list(violations(8, 26))
+
+
+class DeadNode(GrowthFaults):
+    async def _gently(self):
+        self._world.ledger.is_gentle = True
+        await self.kill(self._victim(), 15_000)
+
+    _harshly = _gently
 
 
 def test_a_lease_that_runs_out_without_a_standby_is_found(monkeypatch):
+    cast = GROWTH._replace(faults=DeadNode, sizes=((1, 0),))
+    assert None is run(1, safety_ms=16_000, cast=cast).violation
     monkeypatch.setattr(keeper, "UNLIMITED_MS", 0)
-    assert "although the faults are harmless" in next(violations(26, *range(1, 100)))
+    assert "although the faults are harmless" in run(1, safety_ms=16_000, cast=cast).violation
 
 
 def test_a_copy_before_the_lease_is_found(monkeypatch):

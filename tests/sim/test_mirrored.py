@@ -28,7 +28,7 @@ BITES = {
     mistakes.loses_without_consent: (2, "nobody agreed"),
     mistakes.understates_the_loss: (9, "loses .* but .* are stated"),
     mistakes.retains_nothing: (9, "no node has retained the writes"),
-    mistakes.retains_no_snapshot: (1, "no node has retained the snapshot"),
+    mistakes.retains_no_snapshot: (9, "no node has retained the snapshot"),
     mistakes.keeps_all_snapshots: (3, "has other snapshots"),
     standbys.keeps_an_error: (1, "an error remains"),
 }

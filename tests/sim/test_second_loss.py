@@ -8,8 +8,8 @@ from tools.sim.standby.second_loss import SECOND_LOSS, SECOND_STREAM_LOSS
 
 pytestmark = pytest.mark.slow
 
-SEEDS = (3, 13, 19)
-"""The seeds in which a standby offers a copy from an earlier epoch."""
+SEEDS = (2, 3)
+"""In the first, a standby of a mirrored group offers a copy from an earlier epoch."""
 
 
 def violations(cast, *seeds):

@@ -11,7 +11,7 @@ from tools.sim.placement.capacity import Apps
 from tools.sim.placement.cluster import Cluster
 from tools.sim.placement.trial import Trial
 
-SLACK_MS = 10_000
+SLACK_MS = 9_000
 """This world's agents take a second for each report, and its clock skips ahead while they wait."""
 
 
