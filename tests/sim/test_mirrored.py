@@ -21,7 +21,7 @@ LACKS = "the synchronous copy on .* lacks synced writes"
 TWO = "two copies of .* can answer"
 
 BITES = {
-    mistakes.skips_a_write: (1, "a state that never existed"),
+    mistakes.misplaces_a_write: (1, "a state that never existed"),
     mistakes.restores_nothing: (3, "its restore should have undone"),
     mistakes.names_a_standby_that_catches_up: (2, LACKS),
     mistakes.trusts_a_withdrawn_standby: (9, "a takeover lacks synced writes of epoch"),

@@ -22,7 +22,7 @@ BITES: dict[Mistake, tuple[int, Rule]] = {
     placement.ignores_host_ports: (9, Rule.CAPACITY),
     placement.prefers_new_standbys: (5, Rule.RESTS),
     placement.overlooks_waiting_tasks: (1, Rule.SERVES),
-    placement.promises_any_copy: (2, Rule.PROTECTS),
+    placement.promises_any_copy: (11, Rule.PROTECTS),
     placement.misses_running_tasks: (1, Rule.ALARMS),
     placement.advises_the_worst_first: (7, Rule.REMEDY),
     placement.blames_a_node_that_is_up: (4, Rule.REMEDY),

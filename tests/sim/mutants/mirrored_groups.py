@@ -9,6 +9,7 @@ from meshswarm.features.standby.mirror import frames
 from meshswarm.features.standby.mirror.standby import StandbySide
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.store.handlers.standby import takeovers
+from tools.sim.mirrored.journal import SECTOR_BYTES
 from tools.sim.mirrored.pool import SimMirrors
 
 
@@ -44,13 +45,13 @@ def understates_the_loss(patch):
     patch.setattr(takeovers, "_lacks_ms", lambda *_: 1)
 
 
-def skips_a_write(patch):
-    """A standby applies all writes but those to the image's first sector."""
+def misplaces_a_write(patch):
+    """A standby applies one write to the image's first sector instead."""
     right = StandbySide.handle
 
     def handle(side, link, kind, first, second, payload):
-        if kind != frames.WRITE or first:
-            right(side, link, kind, first, second, payload)
+        is_hit = (kind, first) == (frames.WRITE, 13 * SECTOR_BYTES)
+        right(side, link, kind, 0 if is_hit else first, second, payload)
 
     patch.setattr(StandbySide, "handle", handle)
 

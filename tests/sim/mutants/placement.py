@@ -120,3 +120,4 @@ def judges_only_the_first_host(patch: pytest.MonkeyPatch) -> None:
 def forgets_the_lease(patch: pytest.MonkeyPatch) -> None:
     """A verdict promises that a stack is back at once."""
     patch.setattr(verdicts, "_away_ms", lambda fate, rows: 0)
+    patch.setattr(verdicts, "PAUSE_MS", {})
