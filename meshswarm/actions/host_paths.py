@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from attrs import evolve, frozen
 
 from meshswarm.actions.checks.colocation import groups_with, names_in
-from meshswarm.actions.checks.standby import volumes_changing
+from meshswarm.actions.checks.volume_groups import volumes_changing
 from meshswarm.actions.events import Tell, note, warn, warning
 from meshswarm.actions.volumes.sights import sights_of
 from meshswarm.client import Client
@@ -26,7 +26,7 @@ from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.store.apply import apply_command
 from meshswarm.store.lookups.disks import held_on
-from meshswarm.store.lookups.standby import groups_by_volume, members_of
+from meshswarm.store.lookups.volume_groups import groups_by_volume, members_of
 from meshswarm.store.lookups.volume_transfers import holders, is_lost, name_of
 from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.view import View

@@ -229,7 +229,9 @@ def outcome(found: Forecast, rows: Collection[SlotRow]) -> dict[str, object]:
         "away": {forecast.name: forecast.longest_outage_ms for forecast in away},
         "short": sorted(short),
         "standby": [
-            (forecast.name, text) for forecast in found.services for text in forecast.standby
+            (forecast.name, text)
+            for forecast in found.services
+            for text in forecast.simulated_groups
         ][:MAX_ROWS],
         "rows": plain(sorted(rows, key=badness)[:MAX_ROWS]),
         "more_rows": max(0, len(rows) - MAX_ROWS),

@@ -16,7 +16,7 @@ from meshswarm.control.volumes.transfer_locks import state_of
 from meshswarm.model.standby import TakeoverKind, VolumeGroup
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.reports.wording import instant
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.standby.takeovers import switched

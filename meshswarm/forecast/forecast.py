@@ -22,7 +22,7 @@ from meshswarm.forecast.imported_cluster import Assumptions, Programs, imported_
 from meshswarm.forecast.load_forecast import Load, SimulatedAutoscaler
 from meshswarm.forecast.outage_log import Meter, OutageLog
 from meshswarm.forecast.pool_forecast import AssumedProvider, SimulatedPools
-from meshswarm.forecast.standby import SimulatedGroups
+from meshswarm.forecast.simulated_groups import SimulatedGroups
 from meshswarm.forecast.trace import Trace, unlogged
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import Node, NodeState

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator
 
 from meshswarm.control.colocation.groups import all_groups, specs_in
-from meshswarm.store.lookups.standby import members_of, takes_capacity
+from meshswarm.store.lookups.volume_groups import members_of, takes_capacity
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 

@@ -19,7 +19,7 @@ from meshswarm.forecast.forecast_result import ServiceForecast
 from meshswarm.forecast.imported_cluster import Assumptions
 from meshswarm.forecast.narrowing import narrowed
 from meshswarm.forecast.outage_log import wanted
-from meshswarm.forecast.standby import PAUSE_MS
+from meshswarm.forecast.simulated_groups import PAUSE_MS
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.databases import buffering_of, database_of
@@ -33,13 +33,13 @@ from meshswarm.model.volume import LostNode
 from meshswarm.reports.problems.managers import broken_links, needed_managers
 from meshswarm.reports.verdict import MOST_NAMED, Caveat, Gap, Survival, Verdict
 from meshswarm.store.lookups.backups import is_trial
-from meshswarm.store.lookups.standby import (
+from meshswarm.store.lookups.group_prospects import whole_copies
+from meshswarm.store.lookups.volume_groups import (
     is_bearable,
     protection_of,
     volume_groups_of,
     why_cannot_start,
 )
-from meshswarm.store.lookups.standby_prospects import whole_copies
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 

@@ -24,7 +24,7 @@ from meshswarm.network.endpoints import TaskEndpoint, endpoint_of
 from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.lookups.ports import is_database, open_ports
 from meshswarm.store.lookups.replacements import clients_of, is_replaced, is_taken_over, should_run
-from meshswarm.store.lookups.standby import volume_groups_of
+from meshswarm.store.lookups.volume_groups import volume_groups_of
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import Key, Table, View
 

@@ -10,9 +10,9 @@ from meshswarm.model.backup import Backup, Restore
 from meshswarm.model.git import Drift, GitEvent, GitSource, GitStack
 from meshswarm.model.standby import CopyState, TakeoverKind, VolumeGroup
 from meshswarm.model.volume_transfer import TransferPhase
-from meshswarm.reports.explain.standby import copy_state, switched
+from meshswarm.reports.explain.group_words import copy_state, switched
 from meshswarm.reports.git import commit_line, drift_line, hold_line, reason_line
-from meshswarm.reports.problems.standby import under_way
+from meshswarm.reports.problems.volume_groups import under_way
 from meshswarm.store.lookups.volume_transfers import name_of, title_of
 from meshswarm.store.view import View
 

@@ -52,11 +52,11 @@ from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.folding import causes_of, folded
 from meshswarm.reports.problems.listing import problems_in, problems_of
 from meshswarm.reports.problems.problem import Problem
-from meshswarm.reports.problems.standby import past_takeovers
+from meshswarm.reports.problems.volume_groups import past_takeovers
 from meshswarm.store.lookups.backups import RESUME, is_held
-from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups, volume_groups_of
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.vitals import about_image
+from meshswarm.store.lookups.volume_groups import groups_by_volume, sorted_groups, volume_groups_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import names_on, owner_of
 from meshswarm.store.view import View

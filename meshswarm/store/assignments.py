@@ -17,7 +17,7 @@ from meshswarm.model.task import DesiredState, Health, Task, TaskState
 from meshswarm.model.volume import LostNode
 from meshswarm.store.commands import RegisterNode
 from meshswarm.store.lookups.backups import rehearsed_by
-from meshswarm.store.lookups.standby import (
+from meshswarm.store.lookups.volume_groups import (
     has_moved,
     is_candidate,
     members_of,

@@ -7,7 +7,7 @@ import pytest
 import yaml
 from attrs import evolve
 
-from meshswarm.reports.explain.standby import writes_in_words
+from meshswarm.reports.explain.group_words import writes_in_words
 from meshswarm.reports.verdict import Survival, verdict_row
 from meshswarm.reports.verdict import Verdict as StackVerdict
 from tools.apps import claims, images

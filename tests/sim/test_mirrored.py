@@ -9,7 +9,7 @@ import pytest
 
 from meshswarm.features.standby.agent.mirrored.primaries import FAILED_MS
 from meshswarm.model.node_condition import ConditionKind
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from tests.sim.mutants import mirrored_groups as mistakes
 from tests.sim.mutants import standbys
 from tests.support.seeds import sampled

@@ -14,7 +14,7 @@ from meshswarm.forecast.clock import Violation
 from meshswarm.forecast.hosts import Shape
 from meshswarm.raft import election
 from meshswarm.store.commands import UpdateNode
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from tests.support.seeds import sampled
 from tools.sim.standby.run import run
 from tools.sim.standby.witness import WITH_MIRRORS, WITH_STREAMS, WITNESS

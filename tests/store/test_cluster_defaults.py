@@ -6,7 +6,7 @@ from meshswarm.errors import Denied
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.store.command_access import check_command
 from meshswarm.store.guards.own_stacks import own_view
-from meshswarm.store.lookups.standby import protects_by_default
+from meshswarm.store.lookups.volume_groups import protects_by_default
 from meshswarm.store.topics.cluster import SetDefaults
 from meshswarm.store.topics.members import BeginAnew
 from meshswarm.store.view_encoding import decode_view, encode_view

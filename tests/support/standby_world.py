@@ -15,7 +15,7 @@ from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import Command, PutService
 from meshswarm.store.lookups.mirrors import refuses_epoch
-from meshswarm.store.lookups.standby import sorted_groups, volume_group_of
+from meshswarm.store.lookups.volume_groups import sorted_groups, volume_group_of
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics.nodes import ReportSymptoms
 from meshswarm.store.topics.standby import (

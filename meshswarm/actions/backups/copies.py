@@ -39,8 +39,8 @@ from meshswarm.model.standby_messages import (
 )
 from meshswarm.model.volume_backup import KeptBackup
 from meshswarm.store.lookups import backups
+from meshswarm.store.lookups.group_prospects import doubt_of_fence
 from meshswarm.store.lookups.restored import awaits_restore
-from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.lookups.streams import has_pool
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.standby import DropSnapshot

@@ -27,7 +27,7 @@ from meshswarm.model.backup import OriginKind, Part, Restore, RestorePhase
 from meshswarm.model.host_data import is_within
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import groups_by_volume, members_of
+from meshswarm.store.lookups.volume_groups import groups_by_volume, members_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.backups import BeginRestores
 from meshswarm.store.topics.standby import RestoreSnapshot

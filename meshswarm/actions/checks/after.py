@@ -33,7 +33,7 @@ from meshswarm.reports.wording import node_name
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import PutStack
 from meshswarm.store.lookups.ports import private_ports
-from meshswarm.store.lookups.standby import sorted_groups, takes_capacity
+from meshswarm.store.lookups.volume_groups import sorted_groups, takes_capacity
 from meshswarm.store.view import View
 lazy from meshswarm.forecast.forecast import Question, forecast_with_view
 

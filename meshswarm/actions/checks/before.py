@@ -13,7 +13,7 @@ from meshswarm.actions.checks.colocation import changes_colocation, check_coloca
 from meshswarm.actions.checks.effect import Effect, effect_of, shared_volumes
 from meshswarm.actions.checks.network_specs import needs_check, refuse_stuck
 from meshswarm.actions.checks.routes import check_routes, check_routes_of
-from meshswarm.actions.checks.standby import check_standby
+from meshswarm.actions.checks.volume_groups import check_standby
 from meshswarm.actions.events import Tell, warn
 from meshswarm.client import Client
 from meshswarm.errors import Conflict

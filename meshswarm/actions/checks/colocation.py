@@ -32,7 +32,7 @@ from meshswarm.model.host_data import (
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import LostNode
 from meshswarm.reports.wording import node_name
-from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import View
 

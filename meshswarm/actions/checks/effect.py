@@ -22,7 +22,7 @@ from meshswarm.model.volume import FILES_VOLUME, LostNode, Mount, MountKind
 from meshswarm.store.guards.volume_changes import nodes_with
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.lookups.disks import can_mean
-from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volumes import awaits_carrying, name_for, places_of
 from meshswarm.store.view import Table, View
 

@@ -12,14 +12,14 @@ from meshswarm.formats.wording import count, size, utc_time
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.service import RuntimeKind
-from meshswarm.reports.explain.standby import copies_in_lines
+from meshswarm.reports.explain.group_words import copies_in_lines
 from meshswarm.reports.overlay import Overlay
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.managers import THIS_MACHINE, manager_clocks
 from meshswarm.reports.problems.problem import ClockReading, Measures, Problem
 from meshswarm.reports.problems.setup import releases_of
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View, build_view
 

@@ -26,8 +26,8 @@ from meshswarm.reports.explain.slots import is_down
 from meshswarm.reports.why import why
 from meshswarm.store.commands import UpdateNode
 from meshswarm.store.lookups.backups import restores_under_way
-from meshswarm.store.lookups.standby import sorted_groups, volume_group_of
-from meshswarm.store.lookups.standby_prospects import start_warnings
+from meshswarm.store.lookups.group_prospects import start_warnings
+from meshswarm.store.lookups.volume_groups import sorted_groups, volume_group_of
 from meshswarm.store.view import Table, View
 
 LOOK_S, STEADY_S = 1.0, 5.0

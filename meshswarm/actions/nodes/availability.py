@@ -15,7 +15,7 @@ from meshswarm.model.node import Availability
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import MoveTasks, UpdateNode
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.view import Table, View
 
 

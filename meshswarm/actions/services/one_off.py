@@ -54,8 +54,8 @@ from meshswarm.model.service import (
 from meshswarm.model.task import Task, TaskState
 from meshswarm.store.commands import PutService, RemoveConfig, RemoveSecret, RemoveService
 from meshswarm.store.handlers.files import is_as_asked
-from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.stopped import is_stopped
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volumes import name_for, places_of
 from meshswarm.store.view import Table, View
 

@@ -14,7 +14,7 @@ from meshswarm.actions.checks.after import (
 )
 from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.checks.routes import confirm_routes, released, untested
-from meshswarm.actions.checks.standby import tell_of_protection
+from meshswarm.actions.checks.volume_groups import tell_of_protection
 from meshswarm.actions.events import (
     Accepted,
     Applied,

@@ -52,8 +52,8 @@ from meshswarm.reports.verdict import Verdict
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Command, PutSecretsKey, PutStack
 from meshswarm.store.handlers.files import is_reload
-from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.streams import streamed
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.view import View
 
 # --- the plan for each service, as values for people and programs (pure) --------------------------

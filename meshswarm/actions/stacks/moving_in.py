@@ -16,7 +16,7 @@ from meshswarm.actions.builds.choice import changed_builds
 from meshswarm.actions.checks import before
 from meshswarm.actions.checks.before import check_rights
 from meshswarm.actions.checks.colocation import names_in
-from meshswarm.actions.checks.standby import volumes_changing
+from meshswarm.actions.checks.volume_groups import volumes_changing
 from meshswarm.actions.events import Event, Notice, Tell, ignore, info, note, warning
 from meshswarm.actions.host_paths import with_bindings
 from meshswarm.actions.registries.deploying import resolved_stack, take_logins
@@ -54,7 +54,7 @@ from meshswarm.model.given_names import given_name
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.commands import PutStack
-from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volume_transfers import holders, name_of
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view import Table, View

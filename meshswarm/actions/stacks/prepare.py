@@ -13,7 +13,7 @@ from meshswarm.actions.checks.colocation import names_in
 from meshswarm.actions.checks.databases import ANYWAY, check_databases
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.checks.routes import check_certificates
-from meshswarm.actions.checks.standby import check_standby
+from meshswarm.actions.checks.volume_groups import check_standby
 from meshswarm.actions.events import Tell, ignore, note, warn
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.host_paths import bindings_from_compose, locate, with_bindings

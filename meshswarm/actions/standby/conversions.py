@@ -22,8 +22,8 @@ from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.standby_messages import CONVERT_RETAINED, LIST_RETAINED, RetainedData
 from meshswarm.store.lookups.backups import restores_under_way
-from meshswarm.store.lookups.standby import find_volume_group, members_of
 from meshswarm.store.lookups.streams import has_pool
+from meshswarm.store.lookups.volume_groups import find_volume_group, members_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.standby import ConvertVolumeGroup
 from meshswarm.store.versions import RELEASE, is_earlier, managers_know

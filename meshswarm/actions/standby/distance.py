@@ -8,8 +8,8 @@ from meshswarm.client import Client
 from meshswarm.ids import NodeId
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.network.trial import ROUND_TRIPS
-from meshswarm.reports.explain.standby import short_title
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.reports.explain.group_words import short_title
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 

@@ -13,7 +13,7 @@ from attrs import evolve
 
 from meshswarm.actions.checks import before
 from meshswarm.actions.checks.colocation import MOST_NAMED, check_colocation, names_in
-from meshswarm.actions.checks.standby import HELP, faults_of_member, new_faults
+from meshswarm.actions.checks.volume_groups import HELP, faults_of_member, new_faults
 from meshswarm.actions.events import Tell, ignore, note, warning
 from meshswarm.actions.registries.pins import pinned
 from meshswarm.actions.registries.resolving import resolve_digests
@@ -40,7 +40,7 @@ from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import specs_of
 from meshswarm.model.standby import PROTECTION, Protection, StandbyPolicy
 from meshswarm.model.volume import LostNode, MountKind
-from meshswarm.store.lookups.standby import (
+from meshswarm.store.lookups.volume_groups import (
     groups_by_volume,
     protection_of,
     protects_by_default,

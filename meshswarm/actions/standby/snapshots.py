@@ -25,8 +25,8 @@ from meshswarm.reports.wording import instant
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.standby.volume_groups import find_kept
 from meshswarm.store.lookups.stack_revisions import latest_revision, revisions_of
-from meshswarm.store.lookups.standby import members_of, sorted_groups
 from meshswarm.store.lookups.streams import streamed
+from meshswarm.store.lookups.volume_groups import members_of, sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
 from meshswarm.store.view import Table, View

@@ -6,7 +6,7 @@ from contextlib import aclosing
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.checks.standby import why_unfit
+from meshswarm.actions.checks.volume_groups import why_unfit
 from meshswarm.actions.events import Accepted, Tell, ignore, info
 from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, views, wait
@@ -42,16 +42,17 @@ from meshswarm.model.standby_messages import (
     RetainedData,
     Statuses,
 )
-from meshswarm.reports.explain.standby import (
+from meshswarm.reports.explain.group_words import (
     is_deputised,
     lack_of,
     return_in_words,
     writes_in_words,
 )
-from meshswarm.reports.explain.standby import switched as switch_in_words
+from meshswarm.reports.explain.group_words import switched as switch_in_words
 from meshswarm.store.handlers.volumes import bound_by
+from meshswarm.store.lookups.group_prospects import doubt_of_fence
 from meshswarm.store.lookups.names import meant
-from meshswarm.store.lookups.standby import (
+from meshswarm.store.lookups.volume_groups import (
     can_start_groups,
     copied_ms,
     failback_of,
@@ -61,7 +62,6 @@ from meshswarm.store.lookups.standby import (
     members_of,
     why_cannot_start,
 )
-from meshswarm.store.lookups.standby_prospects import doubt_of_fence
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import refuse_slot
 from meshswarm.store.topics.standby import (

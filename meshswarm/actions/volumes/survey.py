@@ -27,9 +27,9 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.store.lookups.disks import held_on
+from meshswarm.store.lookups.group_prospects import copies_in_words
 from meshswarm.store.lookups.owners import Owners
-from meshswarm.store.lookups.standby import group_among
-from meshswarm.store.lookups.standby_prospects import copies_in_words
+from meshswarm.store.lookups.volume_groups import group_among
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view import Table, View
 

@@ -22,7 +22,7 @@ from meshswarm.model.host_data import is_within
 from meshswarm.model.volume_backup import BackupSource
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.store.lookups.disks import can_mean
-from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volume_transfers import (
     tasks_using,
     title_of,

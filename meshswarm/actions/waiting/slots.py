@@ -8,7 +8,7 @@ from itertools import count, islice
 
 from attrs import Factory, evolve, frozen
 
-from meshswarm.actions.waiting.standby import groups_to_leave, work_on_groups
+from meshswarm.actions.waiting.group_changes import groups_to_leave, work_on_groups
 from meshswarm.control.nodes.drain import why_here
 from meshswarm.control.nodes.kept_tasks import is_kept, way_off
 from meshswarm.control.pass_state import PassState

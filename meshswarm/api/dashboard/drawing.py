@@ -19,7 +19,7 @@ from meshswarm.api.dashboard.rendering import TEMPLATES, render
 from meshswarm.api.dashboard.stream import pieces_event
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.store.guards.own_stacks import own_view
-from meshswarm.store.lookups.standby import volume_groups_of
+from meshswarm.store.lookups.volume_groups import volume_groups_of
 
 TEMPLATES.globals.update(
     service_link=words.service_link,

@@ -29,11 +29,11 @@ from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.standby import CopyState, Standby, VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.model.vitals import Requests
-from meshswarm.reports.explain.standby import lag_ms_of, lost_ms_of
+from meshswarm.reports.explain.group_words import lag_ms_of, lost_ms_of
 from meshswarm.reports.problems.services import is_failed
 from meshswarm.store.lookups.alerts import queue_of
 from meshswarm.store.lookups.jobs import has_failed, last_result
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.view import View
 

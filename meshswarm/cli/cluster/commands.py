@@ -41,7 +41,7 @@ from meshswarm.reports.git import troubles
 from meshswarm.reports.managers import differences, fenced_sentences, without_leader
 from meshswarm.reports.wording import instant
 from meshswarm.store.lookups import git
-from meshswarm.store.lookups.standby import protects_by_default
+from meshswarm.store.lookups.volume_groups import protects_by_default
 from meshswarm.store.view import Table
 lazy from meshswarm.actions.standby.protection import set_default
 lazy from meshswarm.cluster.keys.data_protection import UNLOCK_KEY_BYTES

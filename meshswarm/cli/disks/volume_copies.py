@@ -17,16 +17,16 @@ from meshswarm.model.standby import Standby, VolumeGroup
 from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
 from meshswarm.model.volume import FILES_VOLUME, HeldVolumes
-from meshswarm.reports.explain.standby import (
+from meshswarm.reports.explain.group_words import (
     conversion_step,
     copies_in_lines,
     lag_ms_of,
     recent_failover,
 )
-from meshswarm.reports.problems.standby import under_way
+from meshswarm.reports.problems.volume_groups import under_way
 from meshswarm.reports.wording import instant, node_name
 from meshswarm.store.lookups.disks import Needs, claims, engine_name, tasks_with
-from meshswarm.store.lookups.standby import group_among, why_cannot_start
+from meshswarm.store.lookups.volume_groups import group_among, why_cannot_start
 from meshswarm.store.lookups.volumes import RESTORED, names_on, places_of, slot_of
 from meshswarm.store.view import View
 

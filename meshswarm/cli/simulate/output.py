@@ -14,7 +14,7 @@ from meshswarm.cli.terminal.tables import hanging, wrapped
 from meshswarm.forecast.forecast import Down, Forecast, Move, Question, ServiceForecast
 from meshswarm.forecast.outage_log import NO_TRAFFIC, TRAFFIC, TimelineEvent
 from meshswarm.forecast.pool_forecast import AssumedProvider
-from meshswarm.forecast.standby import COPY_MS
+from meshswarm.forecast.simulated_groups import COPY_MS
 from meshswarm.formats.wording import count, span
 from meshswarm.reports.plain import plain
 from meshswarm.store.view import View
@@ -270,7 +270,7 @@ def what_stays_down(found: Forecast) -> Iterator[str]:
             f"{forecast.too_few_reason}"
         )
     for forecast in found.services:
-        for sentence in (*forecast.standby, *forecast.summary):
+        for sentence in (*forecast.simulated_groups, *forecast.summary):
             yield f"{forecast.name}: {sentence}"
         for _, alike in groupby(forecast.down, key=lambda down: evolve(down, slot="")):
             first, *others = alike

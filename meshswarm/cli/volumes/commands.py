@@ -93,9 +93,9 @@ def forget(
 
 defer(app, "move", "meshswarm.cli.volume_transfers:move")
 defer(app, "moves", "meshswarm.cli.volume_transfers:moves")
-defer(app, "takeover", "meshswarm.cli.volumes.standby:takeover")
+defer(app, "takeover", "meshswarm.cli.volumes.group_commands:takeover")
 defer(app, "backup", "meshswarm.cli.volumes.saving:backup")
 defer(app, "restore", "meshswarm.cli.volumes.spellings:restore")
-defer(app, "snapshot", "meshswarm.cli.volumes.standby:snapshot_app")
+defer(app, "snapshot", "meshswarm.cli.volumes.group_commands:snapshot_app")
 defer(app, "aside", "meshswarm.cli.volumes.spellings:retained_app")
 defer(app, "backups", "meshswarm.cli.volumes.spellings:files_app")

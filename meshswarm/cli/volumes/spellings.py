@@ -31,6 +31,7 @@ from meshswarm.cli.terminal.options import (
 from meshswarm.cli.terminal.output import Column, Listing, Row, show
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.cli.terminal.whole_file import STDOUT, check_target
+from meshswarm.cli.volumes.group_commands import Yes
 from meshswarm.cli.volumes.saving import (
     Node,
     ReplaceFile,
@@ -40,7 +41,6 @@ from meshswarm.cli.volumes.saving import (
     download,
     save_file,
 )
-from meshswarm.cli.volumes.standby import Yes
 from meshswarm.client import Client
 from meshswarm.errors import Invalid
 from meshswarm.features.backup.decide.copies import Copy, all_snapshots

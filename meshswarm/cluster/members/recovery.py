@@ -31,7 +31,7 @@ from meshswarm.raft.types import (
 from meshswarm.store.apply import advance, apply
 from meshswarm.store.commands import Command, encode_command
 from meshswarm.store.log_entry import LogEntry
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.topics.members import SetMemberAddress
 from meshswarm.store.topics.nodes import RecordNodeEvent
 from meshswarm.store.topics.standby import CancelTakeover, DoubtStreams

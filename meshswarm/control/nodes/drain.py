@@ -38,7 +38,7 @@ from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
 from meshswarm.model.service import RestartCondition, Service, TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.store.commands import MoveTasks
-from meshswarm.store.lookups.standby import drain_by_ms
+from meshswarm.store.lookups.volume_groups import drain_by_ms
 from meshswarm.store.view import View
 
 MAX_TOLD = 5

@@ -11,8 +11,8 @@ from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task
-from meshswarm.store.lookups.standby import group_among, is_switching, sorted_groups
-from meshswarm.store.lookups.standby_prospects import groups_keeping
+from meshswarm.store.lookups.group_prospects import groups_keeping
+from meshswarm.store.lookups.volume_groups import group_among, is_switching, sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of, transfer_using
 from meshswarm.store.view import View
 

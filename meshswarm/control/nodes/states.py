@@ -17,7 +17,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.node import Node, NodeRole, NodeState
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.store.commands import SetNodeState
-from meshswarm.store.lookups.standby_prospects import groups_keeping
+from meshswarm.store.lookups.group_prospects import groups_keeping
 from meshswarm.store.lookups.volumes import names_on
 from meshswarm.store.view import View
 

@@ -26,7 +26,7 @@ from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.store.lookups.replacements import Place, Vacancies, last_placed
-from meshswarm.store.lookups.standby import group_among
+from meshswarm.store.lookups.volume_groups import group_among
 from meshswarm.store.lookups.volume_transfers import unfinished
 from meshswarm.store.lookups.volumes import slot_of
 from meshswarm.store.view import View

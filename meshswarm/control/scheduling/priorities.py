@@ -15,7 +15,7 @@ from meshswarm.model.host_data import data_paths
 from meshswarm.model.service import Mode, RestartCondition, Service, ServiceSpec
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import DesiredState, Reason, Task
-from meshswarm.store.lookups.standby import can_start_groups, is_switching, members_of
+from meshswarm.store.lookups.volume_groups import can_start_groups, is_switching, members_of
 from meshswarm.store.view import View
 
 Links = Mapping[str, Sequence[str]]

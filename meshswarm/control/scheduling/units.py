@@ -21,7 +21,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Reason, Task
-from meshswarm.store.lookups.standby import group_among, members_of
+from meshswarm.store.lookups.volume_groups import group_among, members_of
 from meshswarm.store.lookups.volumes import names_on, slot_of
 from meshswarm.store.view import View
 

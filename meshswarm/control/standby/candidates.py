@@ -9,8 +9,8 @@ from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.standby import CopyState, Standby, VolumeGroup
 from meshswarm.store.lookups.mirrors import can_link
-from meshswarm.store.lookups.standby import can_start_groups, members_of, why_cannot_start
 from meshswarm.store.lookups.streams import streamed, why_no_groups
+from meshswarm.store.lookups.volume_groups import can_start_groups, members_of, why_cannot_start
 from meshswarm.store.view import View
 
 STALL_MS = 120_000

@@ -30,13 +30,13 @@ from meshswarm.model.standby import (
     TakeoverKind,
     VolumeGroup,
 )
-from meshswarm.store.lookups.standby import (
+from meshswarm.store.lookups.streams import archived_by_ms
+from meshswarm.store.lookups.volume_groups import (
     can_start_groups,
     gives_no_snapshot,
     members_of,
     why_cannot_start,
 )
-from meshswarm.store.lookups.streams import archived_by_ms
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,
     name_of,

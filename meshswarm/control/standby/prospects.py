@@ -16,17 +16,17 @@ from meshswarm.ids import NodeId
 from meshswarm.model.backup import REPLACED_DAYS
 from meshswarm.model.node import NodeState
 from meshswarm.model.standby import Switch, VolumeGroup
-from meshswarm.store.lookups.standby import (
-    can_start_groups,
-    needs_capacity,
-    sorted_groups,
-    why_cannot_start,
-)
-from meshswarm.store.lookups.standby_prospects import (
+from meshswarm.store.lookups.group_prospects import (
     Prospect,
     prospect_if_capacity,
     prospect_of_data,
     whole_copies,
+)
+from meshswarm.store.lookups.volume_groups import (
+    can_start_groups,
+    needs_capacity,
+    sorted_groups,
+    why_cannot_start,
 )
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of, tasks_beside
 from meshswarm.store.lookups.volumes import slot_of

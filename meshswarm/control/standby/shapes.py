@@ -28,8 +28,8 @@ from meshswarm.store.commands import SetDesired
 from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MAX_VOLUMES, NAME
 from meshswarm.store.lookups.backups import data_in
 from meshswarm.store.lookups.replacements import clients_of
-from meshswarm.store.lookups.standby import groups_by_volume, is_switching, sorted_groups
 from meshswarm.store.lookups.streams import can_keep
+from meshswarm.store.lookups.volume_groups import groups_by_volume, is_switching, sorted_groups
 from meshswarm.store.lookups.volume_transfers import (
     is_being_restored,
     mounted_on,

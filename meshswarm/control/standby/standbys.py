@@ -31,7 +31,8 @@ from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.service import RuntimeKind, Service
 from meshswarm.model.standby import CopyState, Standby, TakeoverKind, VolumeGroup
 from meshswarm.model.task import TaskState
-from meshswarm.store.lookups.standby import (
+from meshswarm.store.lookups.streams import streamed, why_no_groups
+from meshswarm.store.lookups.volume_groups import (
     addresses_in,
     members_of,
     needs_capacity,
@@ -39,7 +40,6 @@ from meshswarm.store.lookups.standby import (
     standby_addresses,
     why_cannot_start,
 )
-from meshswarm.store.lookups.streams import streamed, why_no_groups
 from meshswarm.store.topics.standby import CloseFailback, GuideStream, MoveVolumeGroup, SetStandbys
 from meshswarm.store.view import View
 

@@ -37,14 +37,14 @@ from meshswarm.model.standby import (
     order_of,
 )
 from meshswarm.store.handlers.standby.takeovers import UNHEARD_MS
-from meshswarm.store.lookups.standby import (
+from meshswarm.store.lookups.group_prospects import doubt_of_fence
+from meshswarm.store.lookups.streams import archived_by_ms
+from meshswarm.store.lookups.volume_groups import (
     can_start_groups,
     is_bearable,
     members_of,
     why_cannot_start,
 )
-from meshswarm.store.lookups.standby_prospects import doubt_of_fence
-from meshswarm.store.lookups.streams import archived_by_ms
 from meshswarm.store.lookups.volume_transfers import (
     tasks_beside,
     tasks_using,

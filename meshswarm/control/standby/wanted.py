@@ -17,7 +17,7 @@ from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.standby import StandbyPolicy, VolumeGroup
 from meshswarm.model.volume import MountKind
 from meshswarm.store.handlers.standby.volume_groups import NAME
-from meshswarm.store.lookups.standby import groups_by_volume, is_switching
+from meshswarm.store.lookups.volume_groups import groups_by_volume, is_switching
 from meshswarm.store.lookups.volumes import awaits_carrying, name_for
 from meshswarm.store.view import View
 

@@ -34,7 +34,7 @@ from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Task
 from meshswarm.model.volume import OF_COMPOSE
 from meshswarm.store.lookups.restored import awaits_restore
-from meshswarm.store.lookups.standby import drain_by_ms, group_among, groups_by_volume
+from meshswarm.store.lookups.volume_groups import drain_by_ms, group_among, groups_by_volume
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using
 from meshswarm.store.lookups.volumes import awaits_carrying, owner_of, places_of, slot_of
 from meshswarm.store.view import View

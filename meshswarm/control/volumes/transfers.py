@@ -13,7 +13,7 @@ from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.wording import span
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.handlers.volume_transfers import MAX_ATTEMPTS
-from meshswarm.store.lookups.standby import group_among
+from meshswarm.store.lookups.volume_groups import group_among
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_to_stop, tasks_using, unfinished
 from meshswarm.store.topics.volumes import AdvanceTransfer
 from meshswarm.store.view import View

@@ -15,7 +15,7 @@ from meshswarm.model.host_data import Content, PathLook, data_paths, is_path
 from meshswarm.model.node import Node
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import LostNode
-from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.view import View

@@ -16,8 +16,8 @@ from meshswarm.formats.wording import span
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
-from meshswarm.reports.explain.standby import if_silent, is_deputised
-from meshswarm.store.lookups.standby import group_among, volume_group_of
+from meshswarm.reports.explain.group_words import if_silent, is_deputised
+from meshswarm.store.lookups.volume_groups import group_among, volume_group_of
 from meshswarm.store.lookups.volumes import running_spec
 from meshswarm.store.view import View
 

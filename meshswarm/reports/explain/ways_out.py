@@ -25,13 +25,13 @@ from meshswarm.model.job import RunPhase
 from meshswarm.model.service import Service
 from meshswarm.model.standby import CopyState, Switch, VolumeGroup
 from meshswarm.model.task import Reason, Task
-from meshswarm.reports.explain import standby
-from meshswarm.reports.explain.standby import lack_of
+from meshswarm.reports.explain import group_words
+from meshswarm.reports.explain.group_words import lack_of
 from meshswarm.reports.problems.problem import Remedy
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import group_among
-from meshswarm.store.lookups.standby_prospects import doubt_of_fence, prospect_of_data
+from meshswarm.store.lookups.group_prospects import doubt_of_fence, prospect_of_data
 from meshswarm.store.lookups.streams import archives_in
+from meshswarm.store.lookups.volume_groups import group_among
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import kept_for
 from meshswarm.store.view import Table, View
@@ -190,7 +190,7 @@ def _from_nodes(view: View, outage: Outage) -> Iterator[Remedy]:
 
 
 TABLES: tuple[Table, ...] = tuple(
-    dict.fromkeys((*standby.TABLES, *backups.TABLES, Table.NODE_POOLS))
+    dict.fromkeys((*group_words.TABLES, *backups.TABLES, Table.NODE_POOLS))
 )
 """The tables from which outages and their ways out are derived."""
 
@@ -293,7 +293,7 @@ def _is_taken_over(view: View, data: tuple[str, ...], node_id: NodeId) -> bool:
     if row is not None and row.takeover is not None:
         is_lost_primary = row.takeover.target is None and not row.is_seized
         waits = is_lost_primary and wait_of(view, row, row.takeover) not in (Wait.OFFER, None)
-        return not waits or standby.is_deputised(view, row)
+        return not waits or group_words.is_deputised(view, row)
     return row is not None and not prospect_of(view, row).command
 
 

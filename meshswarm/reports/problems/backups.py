@@ -10,8 +10,8 @@ from meshswarm.reports.problems.codes import ADVICE, WARNING, Code, Severity
 from meshswarm.reports.problems.problem import Problem, run
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.archives import why_not_archived
-from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.streams import archives_in
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.view import View
 

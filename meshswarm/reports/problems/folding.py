@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from attrs import frozen
 
-from meshswarm.reports.explain.standby import writes_in_words
+from meshswarm.reports.explain.group_words import writes_in_words
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.listing import rank_of
 from meshswarm.reports.problems.problem import Problem

@@ -20,7 +20,7 @@ from meshswarm.reports.problems.nodes import of_nodes
 from meshswarm.reports.problems.problem import START, Measures, Problem
 from meshswarm.reports.problems.services import of_job, of_releases, of_second_writers, of_service
 from meshswarm.reports.problems.setup import of_certificates, of_dns, of_middlewares, of_setup
-from meshswarm.reports.problems.standby import findings, findings_of
+from meshswarm.reports.problems.volume_groups import findings, findings_of
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.lookups.jobs import last_result
 from meshswarm.store.lookups.volume_transfers import name_of, present_holders

@@ -15,12 +15,12 @@ from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.oom_scores import REPORTED_S
 from meshswarm.model.service import RuntimeKind
 from meshswarm.network.endpoints import network_problems
-from meshswarm.reports.explain.standby import lost_ms_of, switched
+from meshswarm.reports.explain.group_words import lost_ms_of, switched
 from meshswarm.reports.overlay import Overlay
 from meshswarm.reports.problems.codes import NOTE, Code
 from meshswarm.reports.problems.problem import Problem, Remedy, run
 from meshswarm.reports.wording import is_restarting
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.view import View
 
 _CURES = {

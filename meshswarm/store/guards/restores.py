@@ -12,7 +12,7 @@ from meshswarm.errors import Denied
 from meshswarm.model.backup import Opening, OriginKind, Part, PartKind, Restore, trial_name
 from meshswarm.model.volume_backup import VOLUME_NAME, name_parts
 from meshswarm.store.lookups.owners import STACK, VOLUME, Named
-from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.view import View
 

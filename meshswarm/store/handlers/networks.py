@@ -10,7 +10,7 @@ from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import TaskId
 from meshswarm.model.network import MAX_ADDRESSED_TASKS, NODES, TASKS, Network, free_address
 from meshswarm.model.task import Task
-from meshswarm.store.lookups.standby import standby_addresses
+from meshswarm.store.lookups.volume_groups import standby_addresses
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.cluster import ForgetNetwork, NumberNode, PutNetwork
 from meshswarm.store.transaction import Transaction

@@ -21,7 +21,7 @@ from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.model.volume import MountKind
 from meshswarm.store.commands import MoveTasks, UpdateNode
 from meshswarm.store.handlers.volumes import forget_node_volumes
-from meshswarm.store.lookups.standby_prospects import groups_keeping
+from meshswarm.store.lookups.group_prospects import groups_keeping
 from meshswarm.store.lookups.vitals import next_to_go
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.nodes import ForgetNode, RecordNodeEvent, SetConditions

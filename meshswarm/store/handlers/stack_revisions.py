@@ -45,7 +45,7 @@ from meshswarm.store.lookups.stack_revisions import (
     task_after,
     task_in,
 )
-from meshswarm.store.lookups.standby import find_volume_group
+from meshswarm.store.lookups.volume_groups import find_volume_group
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
 from meshswarm.store.topics.standby import RestoreSnapshot

@@ -17,8 +17,8 @@ from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeT
 from meshswarm.store.handlers.archives import end_lines
 from meshswarm.store.handlers.standby import streams
 from meshswarm.store.handlers.volumes import bound_by
-from meshswarm.store.lookups.standby import group_among, groups_by_volume
-from meshswarm.store.lookups.standby_prospects import check_restore
+from meshswarm.store.lookups.group_prospects import check_restore
+from meshswarm.store.lookups.volume_groups import group_among, groups_by_volume
 from meshswarm.store.lookups.volume_transfers import (
     name_of,
     tasks_using,

@@ -12,7 +12,7 @@ from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import OF_COMPOSE, HeldVolumes, MountKind
 from meshswarm.store.handlers.standby.volume_groups import put_group, without_volumes
-from meshswarm.store.lookups.standby import group_among
+from meshswarm.store.lookups.volume_groups import group_among
 from meshswarm.store.lookups.volumes import name_for, names_on, places_of, slot_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes, HoldVolumes

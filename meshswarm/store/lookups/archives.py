@@ -14,8 +14,8 @@ from meshswarm.model.volume import Mount
 from meshswarm.model.wal import Archive, ArchivedVolume
 from meshswarm.store.lookups.backups import data_name, excluded_by, newest_first
 from meshswarm.store.lookups.disks import can_mean
-from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.lookups.streams import is_archiving
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.versions import WITH_ARCHIVES, is_earlier, managers_know

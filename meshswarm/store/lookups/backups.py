@@ -28,8 +28,8 @@ from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.standby import CopyState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
-from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.streams import archives_in, newest_base
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.lookups.volumes import RESTORED, name_for, places_of
 from meshswarm.store.view import Table, View

@@ -18,7 +18,7 @@ from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_transfer import RETAINED_NAME, staged_name
-from meshswarm.store.lookups.standby import group_among
+from meshswarm.store.lookups.volume_groups import group_among
 from meshswarm.store.lookups.volume_transfers import title_of, transfer_using
 from meshswarm.store.lookups.volumes import names_on
 from meshswarm.store.view import Table, View

@@ -11,7 +11,7 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.service import RestartCondition, Service
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import STOPPED_OUTSIDE, DesiredState, Health, Reason, Task, TaskState
-from meshswarm.store.lookups.standby import takes_capacity
+from meshswarm.store.lookups.volume_groups import takes_capacity
 from meshswarm.store.lookups.volumes import slot_of
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View

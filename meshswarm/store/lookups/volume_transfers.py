@@ -21,7 +21,7 @@ from meshswarm.model.volume_transfer import (
     retained_name,
     staged_name,
 )
-from meshswarm.store.lookups.standby import specs_standing_by
+from meshswarm.store.lookups.volume_groups import specs_standing_by
 from meshswarm.store.lookups.volumes import name_for, places_of, refuse_path, refuse_slot, slot_of
 from meshswarm.store.view import View
 

@@ -15,7 +15,7 @@ from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import OF_COMPOSE, HeldVolumes, LostNode
-from meshswarm.store.lookups.standby import groups_by_volume, volume_group_of
+from meshswarm.store.lookups.volume_groups import groups_by_volume, volume_group_of
 from meshswarm.store.view import View
 
 RESTORED = "restored"

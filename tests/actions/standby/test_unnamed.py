@@ -16,7 +16,7 @@ from meshswarm.model.given_names import Declared, given_name, has_given_name
 from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.model.task import TaskState, TaskStatus
 from meshswarm.model.volume import OF_COMPOSE, Mount, MountKind
-from meshswarm.reports.problems.standby import findings
+from meshswarm.reports.problems.volume_groups import findings
 from meshswarm.store.assignments import (
     AssignmentChange,
     Encoder,

@@ -27,7 +27,7 @@ from meshswarm.model.task import DesiredState, TaskState, TaskStatus
 from meshswarm.network.trial import ROUND_TRIPS
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Batch, ReportTasks, TaskReport
-from meshswarm.store.lookups.standby import volume_group_of
+from meshswarm.store.lookups.volume_groups import volume_group_of
 from meshswarm.store.topics.standby import ReportDropped, ReportPrimary, ReportStandby
 from meshswarm.store.view import Table, View
 from tests.support.fake_cluster import SINCE_MS, FakeClient, cluster_of

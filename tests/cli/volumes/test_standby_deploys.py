@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.checks import standby as checks
+from meshswarm.actions.checks import volume_groups as checks
 from meshswarm.actions.stacks.revisions import add_rollback_hint
 from meshswarm.actions.standby import snapshots
 from meshswarm.errors import Denied, MeshswarmError

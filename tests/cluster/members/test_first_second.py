@@ -22,7 +22,7 @@ from meshswarm.model.member import MemberRole
 from meshswarm.model.node import NodeRole
 from meshswarm.node import joining
 from meshswarm.node.joining import ask_to_join
-from meshswarm.store.lookups.standby import protects_by_default
+from meshswarm.store.lookups.volume_groups import protects_by_default
 from meshswarm.store.topics.cluster import SetDefaults
 from meshswarm.store.topics.members import NewMember, PutClientKey
 from meshswarm.store.view import Table

@@ -18,11 +18,11 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.service import Comparison, Condition, Constraint, Dependency, RuntimeKind
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import TaskState
-from meshswarm.reports.explain.standby import copies_in_lines
+from meshswarm.reports.explain.group_words import copies_in_lines
 from meshswarm.reports.problems.listing import problems_in
-from meshswarm.reports.problems.standby import findings
+from meshswarm.reports.problems.volume_groups import findings
 from meshswarm.store.commands import RegisterNode, UpdateNode
-from meshswarm.store.lookups.standby_prospects import groups_keeping
+from meshswarm.store.lookups.group_prospects import groups_keeping
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.standby import AcceptLoss, MoveVolumeGroup
 from tests.control.standby.test_findings import said

@@ -11,11 +11,11 @@ from meshswarm.cli.cluster import summary as status
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.model.disk_use import LIVE_DATA, OLD_DATA
 from meshswarm.model.node_condition import ConditionKind
-from meshswarm.reports.explain.standby import losses_in_words, switched
+from meshswarm.reports.explain.group_words import losses_in_words, switched
 from meshswarm.reports.explain.ways_out import outage_of, ways_out
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.problem import MAX_SENTENCE
-from meshswarm.reports.problems.standby import findings, past_takeovers
+from meshswarm.reports.problems.volume_groups import findings, past_takeovers
 from meshswarm.store.assignments import group_assignments_of
 from meshswarm.store.topics.standby import ReportLastWrite, ReportServer
 from tests.control.standby.test_findings import describe

@@ -11,10 +11,10 @@ from meshswarm.model.alert import AlertChange, AlertKind
 from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.reports.event_history import changes, concerns, past
-from meshswarm.reports.explain import standby
-from meshswarm.reports.explain.standby import LOSS_ALERT_MS, LOSS_TOLD_MS
-from meshswarm.reports.problems.standby import HELP
-from meshswarm.reports.problems.standby_copies import AWAY_MS, CATCH_UP_MS
+from meshswarm.reports.explain import group_words
+from meshswarm.reports.explain.group_words import LOSS_ALERT_MS, LOSS_TOLD_MS
+from meshswarm.reports.problems.group_copies import AWAY_MS, CATCH_UP_MS
+from meshswarm.reports.problems.volume_groups import HELP
 from meshswarm.reports.why import why
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.standby import AcceptLoss, MoveVolumeGroup
@@ -48,7 +48,7 @@ def alerts(world):
 
 
 def doctor(world, **facts):
-    view = only(world.view, frozenset(standby.TABLES))
+    view = only(world.view, frozenset(group_words.TABLES))
     known = ClusterFacts(answers=(), client_version="", view=view, now_ms=world.now_ms, **facts)
     return [(finding.level.value, finding.what, finding.hint) for finding in check_standbys(known)]
 

@@ -18,9 +18,9 @@ from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.model.task import TaskState
 from meshswarm.model.wal import Archive
 from meshswarm.raft.types import ConfState
-from meshswarm.reports.problems.standby import findings
+from meshswarm.reports.problems.volume_groups import findings
 from meshswarm.store.commands import RemoveService, UpdateNode
-from meshswarm.store.lookups.standby_prospects import groups_keeping
+from meshswarm.store.lookups.group_prospects import groups_keeping
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.members import RemoveMember
 from meshswarm.store.topics.standby import (

@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.hosts.reboot import _unrest_of
-from meshswarm.actions.waiting.standby import work_on_groups
+from meshswarm.actions.waiting.group_changes import work_on_groups
 from meshswarm.control.nodes.kept_tasks import awaited_tasks, why_node_stays
 from meshswarm.control.standby.prospects import CONVERT
 from meshswarm.control.standby.standbys import awaits_copies
@@ -12,11 +12,11 @@ from meshswarm.errors import Conflict
 from meshswarm.model.node import Availability
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.standby import CopyState, PoolFacts, TakeoverKind
-from meshswarm.reports.explain.standby import lack_of
+from meshswarm.reports.explain.group_words import lack_of
 from meshswarm.reports.problems.codes import Code
-from meshswarm.reports.problems.standby import UPGRADE_MS, findings
+from meshswarm.reports.problems.volume_groups import UPGRADE_MS, findings
 from meshswarm.store.commands import RemoveStack, UpdateNode
-from meshswarm.store.lookups.standby_prospects import prospect_of_data
+from meshswarm.store.lookups.group_prospects import prospect_of_data
 from meshswarm.store.topics.nodes import AnnounceShutdown
 from meshswarm.store.topics.standby import (
     AcceptLoss,

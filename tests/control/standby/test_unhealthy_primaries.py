@@ -8,12 +8,12 @@ from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.model.node_condition import ConditionKind, NodeCondition, Symptoms
 from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.task import TaskState
-from meshswarm.reports.explain.standby import return_in_words
+from meshswarm.reports.explain.group_words import return_in_words
 from meshswarm.reports.feature_events import group_changes
-from meshswarm.reports.problems.standby import findings
+from meshswarm.reports.problems.volume_groups import findings
 from meshswarm.reports.why import why
 from meshswarm.store.commands import RegisterNode, RemoveService
-from meshswarm.store.lookups.standby_prospects import doubt_of_fence
+from meshswarm.store.lookups.group_prospects import doubt_of_fence
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
 from meshswarm.store.topics.standby import (
     MoveVolumeGroup,

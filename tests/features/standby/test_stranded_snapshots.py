@@ -15,7 +15,7 @@ from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.standby_messages import RetainedData
 from meshswarm.model.volume_transfer import TransferPhase
 from meshswarm.store.commands import RemoveService
-from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.topics.backups import AdvanceRestore
 from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
 from meshswarm.store.topics.volumes import ClaimTransfer, ReportTransfer

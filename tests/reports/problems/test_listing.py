@@ -15,7 +15,7 @@ from meshswarm.model.rollout import RolloutPhase
 from meshswarm.model.service import Dependency, Mode
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.vitals import Requests
-from meshswarm.reports.explain.standby import copies_in_lines
+from meshswarm.reports.explain.group_words import copies_in_lines
 from meshswarm.reports.problems.codes import NOTE, Code
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import MAX_SENTENCE, Measures, Problem, problem_row

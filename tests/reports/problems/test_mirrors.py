@@ -5,11 +5,11 @@ from attrs import evolve
 from meshswarm.model.node import NodeRole
 from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.standby_messages import CopyStatus
-from meshswarm.reports.explain.standby import copies_in_lines, if_silent
+from meshswarm.reports.explain.group_words import copies_in_lines, if_silent
 from meshswarm.reports.problems.codes import NOTE, WARNING, Code
-from meshswarm.reports.problems.standby import findings
-from meshswarm.reports.problems.standby_copies import CATCH_UP_MS, LONG_CATCH_UP_MS
-from meshswarm.store.lookups.standby_prospects import prospect_of_data
+from meshswarm.reports.problems.group_copies import CATCH_UP_MS, LONG_CATCH_UP_MS
+from meshswarm.reports.problems.volume_groups import findings
+from meshswarm.store.lookups.group_prospects import prospect_of_data
 from tests.forecast.test_mirror_forecast import mirrored, out_of_sync, stuck
 from tests.support.standby_world import ONE_COPY, A, B, StandbyWorld
 

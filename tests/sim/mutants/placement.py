@@ -13,7 +13,7 @@ from meshswarm.features.volume_transfers.decide import MovePlan
 from meshswarm.forecast import narrowing, verdicts
 from meshswarm.model.service import TaskSpec
 from meshswarm.reports import why
-from meshswarm.reports.problems import listing, services, standby
+from meshswarm.reports.problems import listing, services, volume_groups
 
 
 def moves_to_a_full_node(patch: pytest.MonkeyPatch) -> None:
@@ -32,7 +32,7 @@ def claims_nothing(patch: pytest.MonkeyPatch) -> None:
 
 def hides_a_full_standby(patch: pytest.MonkeyPatch) -> None:
     """No report says that the tasks of a volume group fit on no standby."""
-    patch.setattr(standby, "_crowding", lambda view, row: ())
+    patch.setattr(volume_groups, "_crowding", lambda view, row: ())
 
 
 def explains_without_memory(patch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,12 @@ from meshswarm.model.task import DesiredState, Reason, Task, TaskState, TaskStat
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.commands import Command, ReportTasks, TaskReport
 from meshswarm.store.lookups.mirrors import refuses_epoch
-from meshswarm.store.lookups.standby import is_candidate, members_of, sorted_groups, volume_group_of
+from meshswarm.store.lookups.volume_groups import (
+    is_candidate,
+    members_of,
+    sorted_groups,
+    volume_group_of,
+)
 from meshswarm.store.lookups.volume_transfers import specs_moved_by, tasks_using, unfinished
 from meshswarm.store.topics.standby import (
     GroupReport,

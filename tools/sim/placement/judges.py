@@ -8,9 +8,9 @@ from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.standby import CopyState
 from meshswarm.model.task import Reason
-from meshswarm.reports.problems.standby import findings
+from meshswarm.reports.problems.volume_groups import findings
 from meshswarm.reports.why import why
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from tools.sim.placement.capacity import (
     Apps,
     Need,

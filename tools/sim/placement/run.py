@@ -11,7 +11,7 @@ from attrs import evolve, fields
 from meshswarm.forecast.clock import Violation, describe
 from meshswarm.forecast.trace import Listener
 from meshswarm.reports.problems.problem import Problem, problem_row
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.lookups.volume_transfers import unfinished
 from tools.sim.checkers.problems import judged_problems, malformed, unfolded
 from tools.sim.placement import judges, survival, verdicts

@@ -14,7 +14,7 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.forecast.clock import Coro, EventLoop
 from meshswarm.ids import NodeId
 from meshswarm.model.node_condition import ConditionKind
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from tools.sim.network import Weather
 from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.world import StandbyWorld

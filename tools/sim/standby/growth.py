@@ -4,7 +4,7 @@ import random
 
 from meshswarm.forecast.hosts import Shape
 from meshswarm.forecast.trace import Listener
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from tools.sim.mirrored.casts import MirrorFaults, MirrorUser
 from tools.sim.mirrored.world import MirroredWorld
 from tools.sim.standby.faults import HEALING_MS, Fault

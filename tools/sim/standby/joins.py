@@ -9,7 +9,7 @@ from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.service import Dependency, ServiceSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import Command, PutService, RestartService
-from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
+from meshswarm.store.lookups.volume_groups import groups_by_volume, sorted_groups
 from meshswarm.store.topics.standby import DropSnapshot
 from meshswarm.store.view import View
 from tools.sim.mirrored.casts import MirrorFaults

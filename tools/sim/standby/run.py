@@ -11,7 +11,7 @@ from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.forecast.clock import Violation, describe
 from meshswarm.forecast.hosts import Shape
 from meshswarm.forecast.trace import Listener
-from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from tools.sim.checkers.control import slot_faults
 from tools.sim.run import SAFETY_MS, STEP_MS, Result, result_of
 from tools.sim.standby.faults import StandbyFaults

@@ -1,7 +1,7 @@
 """Lose a primary soon after its epoch has begun, while other hosts still have earlier data."""
 
 from meshswarm.model.standby import VolumeGroup
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from tools.sim.mirrored.casts import MirrorFaults, MirrorUser
 from tools.sim.mirrored.world import MirroredWorld
 from tools.sim.postgres.world import StreamFaults, StreamUser, StreamWorld

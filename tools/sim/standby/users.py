@@ -12,7 +12,7 @@ from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.standby import StandbyPolicy, VolumeGroup
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import Command, PutService, RestartService, UpdateNode
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.topics import standby as commands
 from meshswarm.store.view import View
 from tools.sim.standby.world import StandbyWorld

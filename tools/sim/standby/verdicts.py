@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.forecast.clock import Violation
 from meshswarm.model.node import NodeRole
-from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups
+from meshswarm.store.lookups.volume_groups import groups_by_volume, sorted_groups
 from tools.sim.checkers.problems import Row, key_of, malformed, rows_in, troubles, unfolded
 from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.ledger import has_all

@@ -23,10 +23,10 @@ from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import Backup, Restore
 from meshswarm.model.standby import CopyState, Switch, VolumeGroup
-from meshswarm.reports.explain.standby import lost_ms_of, switched
+from meshswarm.reports.explain.group_words import lost_ms_of, switched
 from meshswarm.reports.wording import Tone
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import group_among, sorted_groups
+from meshswarm.store.lookups.volume_groups import group_among, sorted_groups
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.view import View
 

@@ -8,17 +8,17 @@ from meshswarm.api.dashboard.models import problems
 from meshswarm.api.dashboard.models.problems import about_problem
 from meshswarm.api.dashboard.models.words import Age, Sentence, Stress, in_words
 from meshswarm.features.backup.decide.orders import never_saved
-from meshswarm.reports.explain.standby import (
+from meshswarm.reports.explain.group_words import (
     LOSS_ALERT_MS,
 )
 from meshswarm.reports.problems.codes import ADVICE
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.reports.problems.problem import Problem
-from meshswarm.reports.problems.standby import past_takeovers
+from meshswarm.reports.problems.volume_groups import past_takeovers
 from meshswarm.reports.verdict import COSTS_DATA, Verdict, Verdicts
 from meshswarm.reports.wording import Tone
 from meshswarm.store.lookups import backups
-from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.view import View
 

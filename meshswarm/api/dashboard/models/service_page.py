@@ -48,16 +48,16 @@ from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Health, Reason, Task, TaskState
 from meshswarm.network.traffic_report import virtual_addresses
 from meshswarm.reports.event_history import Event
+from meshswarm.reports.explain.group_words import copies_in_lines
 from meshswarm.reports.explain.replicas import Replica, explanation, warnings_of
 from meshswarm.reports.explain.rollout import after_rejection
-from meshswarm.reports.explain.standby import copies_in_lines
 from meshswarm.reports.problems.folding import Fold
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.why import concerning, summary_of
 from meshswarm.reports.wording import Tone, node_name
 from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups.stack_revisions import revision_in_words
-from meshswarm.store.lookups.standby import groups_by_volume, volume_groups_of
+from meshswarm.store.lookups.volume_groups import groups_by_volume, volume_groups_of
 from meshswarm.store.view import View
 
 MAX_REPLICAS = 50

@@ -23,7 +23,7 @@ from meshswarm.model.alert import Alert
 from meshswarm.model.node import Node
 from meshswarm.model.task import TaskState
 from meshswarm.reports.event_history import Event, node_past, service_past, task_past
-from meshswarm.reports.explain.standby import switched
+from meshswarm.reports.explain.group_words import switched
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.folding import Fold, folded
 from meshswarm.reports.problems.listing import problems_in

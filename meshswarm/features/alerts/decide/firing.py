@@ -27,7 +27,7 @@ from meshswarm.store.handlers.alerts import MAX_TEXT
 from meshswarm.store.lookups.backups import is_held, restores_under_way
 from meshswarm.store.lookups.git import is_followed
 from meshswarm.store.lookups.stack_revisions import last_succeeded, revisions_of
-from meshswarm.store.lookups.standby import groups_by_volume
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.topics.alerts import ChangeAlerts
 from meshswarm.store.view import Table, View
 

@@ -24,8 +24,8 @@ from meshswarm.store.lookups.backups import (
     plan_of,
     spec_named,
 )
-from meshswarm.store.lookups.standby import sorted_groups
 from meshswarm.store.lookups.streams import archives_in
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.view import View
 

@@ -27,8 +27,8 @@ from meshswarm.store.lookups.backups import (
     newest_with,
     spec_named,
 )
-from meshswarm.store.lookups.standby import group_among, is_switching, sorted_groups
 from meshswarm.store.lookups.streams import archives_in, newest_base
+from meshswarm.store.lookups.volume_groups import group_among, is_switching, sorted_groups
 from meshswarm.store.lookups.volume_transfers import (
     is_lost,
     name_of,

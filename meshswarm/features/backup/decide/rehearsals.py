@@ -33,7 +33,7 @@ from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_backup import VOLUME_NAME
 from meshswarm.store.lookups.backups import Data, data_name, newest_with, part_for, plan_of
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.topics.standby import DropSnapshot
 from meshswarm.store.view import View

@@ -36,8 +36,8 @@ from meshswarm.store.lookups.backups import (
 )
 from meshswarm.store.lookups.images import irreplaceable
 from meshswarm.store.lookups.restored import awaits_restore, former_name, old_nodes
-from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.streams import can_keep
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.lookups.volumes import name_for
 from meshswarm.store.topics.volumes import ForgetVolumes

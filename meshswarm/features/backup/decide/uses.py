@@ -29,8 +29,8 @@ from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import VOLUME_NAME
 from meshswarm.store.lookups.backups import Data, data_in, data_name, data_of, part_for, spec_named
+from meshswarm.store.lookups.group_prospects import check_restore
 from meshswarm.store.lookups.owners import Owners
-from meshswarm.store.lookups.standby_prospects import check_restore
 from meshswarm.store.lookups.volume_transfers import holders, is_lost, name_of, node_with
 from meshswarm.store.view import View
 

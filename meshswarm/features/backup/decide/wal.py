@@ -15,8 +15,8 @@ from meshswarm.model.backup import Backup, Part
 from meshswarm.model.postgres import Goal, Recovery, Server
 from meshswarm.model.wal import Archive
 from meshswarm.store.lookups.backups import newest_first, plan_of
-from meshswarm.store.lookups.standby import groups_by_volume
 from meshswarm.store.lookups.streams import archives_in
+from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.view import View
 
 DAY_MS = 86_400_000

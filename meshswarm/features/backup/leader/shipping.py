@@ -11,7 +11,7 @@ from meshswarm.model.task import TaskState
 from meshswarm.model.wal import ArchivedVolume
 from meshswarm.store.lookups.archives import Database, archived, lacks_base, node_with
 from meshswarm.store.lookups.backups import backup_under_way, find_plan
-from meshswarm.store.lookups.standby import groups_by_volume, is_switching
+from meshswarm.store.lookups.volume_groups import groups_by_volume, is_switching
 from meshswarm.store.lookups.volume_transfers import is_lost, tasks_using, transfer_using
 from meshswarm.store.topics.backups import BeginBackup, ForgetArchive
 from meshswarm.store.view import View

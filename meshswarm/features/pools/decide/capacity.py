@@ -25,7 +25,7 @@ from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, Task
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.store.lookups.pools import why_kept
-from meshswarm.store.lookups.standby import sorted_groups
+from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.topics.pools import StepPool
 from meshswarm.store.view import View
 

@@ -18,7 +18,7 @@ from meshswarm.store.handlers.standby.volume_groups import (
     revised,
     with_sync,
 )
-from meshswarm.store.lookups.standby import (
+from meshswarm.store.lookups.volume_groups import (
     addresses_in,
     find_volume_group,
     sorted_groups,

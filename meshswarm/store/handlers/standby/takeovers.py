@@ -42,7 +42,7 @@ from meshswarm.store.handlers.standby.volume_groups import (
 )
 from meshswarm.store.handlers.volume_transfers import rebind
 from meshswarm.store.lookups.mirrors import refuses_epoch
-from meshswarm.store.lookups.standby import copied_ms, failback_of, find_volume_group
+from meshswarm.store.lookups.volume_groups import copied_ms, failback_of, find_volume_group
 from meshswarm.store.lookups.volume_transfers import is_being_restored, name_of, tasks_using
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.standby import (

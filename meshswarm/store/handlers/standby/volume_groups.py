@@ -23,14 +23,14 @@ from meshswarm.model.standby import (
 )
 from meshswarm.store.handlers.standby.mirrors import settled, with_synchronous
 from meshswarm.store.lookups.mirrors import refuses_epoch
-from meshswarm.store.lookups.standby import (
+from meshswarm.store.lookups.streams import is_archiving, newest_base, streamed
+from meshswarm.store.lookups.volume_groups import (
     find_volume_group,
     groups_by_volume,
     is_switching,
     members_of,
     sorted_groups,
 )
-from meshswarm.store.lookups.streams import is_archiving, newest_base, streamed
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.standby import (

@@ -16,7 +16,7 @@ from meshswarm.model.standby import (
     Switch,
     VolumeGroup,
 )
-from meshswarm.reports.explain import standby as words
+from meshswarm.reports.explain import group_words as words
 from meshswarm.reports.problems.codes import NOTE, WARNING, Code
 from meshswarm.reports.problems.problem import Problem, run
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using

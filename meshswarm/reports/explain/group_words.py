@@ -25,14 +25,14 @@ from meshswarm.model.standby_messages import CopyStatus, Statuses
 from meshswarm.model.task import TaskState
 from meshswarm.reports.problems.problem import MAX_SENTENCE
 from meshswarm.store.handlers.standby.mirrors import has_all_writes
-from meshswarm.store.lookups.standby import (
+from meshswarm.store.lookups.group_prospects import Prospect
+from meshswarm.store.lookups.volume_groups import (
     copied_ms,
     failback_of,
     undone_by,
     volume_groups_of,
     why_cannot_start,
 )
-from meshswarm.store.lookups.standby_prospects import Prospect
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.view import Table, View
 

@@ -10,7 +10,7 @@ from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability
 from meshswarm.model.standby import CopyState, VolumeGroup
-from meshswarm.store.lookups.standby import (
+from meshswarm.store.lookups.volume_groups import (
     can_start_groups,
     groups_by_volume,
     is_switching,

@@ -35,14 +35,14 @@ from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.volume import LostNode, MountKind
-from meshswarm.reports.explain.standby import divisions
+from meshswarm.reports.explain.group_words import divisions
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MAX_VOLUMES
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.disks import can_mean
-from meshswarm.store.lookups.standby import groups_by_volume, sorted_groups, volume_groups_of
-from meshswarm.store.lookups.standby_prospects import copies_in_words, released_copies_in_words
+from meshswarm.store.lookups.group_prospects import copies_in_words, released_copies_in_words
 from meshswarm.store.lookups.streams import can_keep, streamed, why_no_groups
+from meshswarm.store.lookups.volume_groups import groups_by_volume, sorted_groups, volume_groups_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import name_for, places_of, unnamed_home
 from meshswarm.store.view import View

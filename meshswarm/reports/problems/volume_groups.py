@@ -24,32 +24,32 @@ from meshswarm.model.standby import (
     VolumeGroup,
 )
 from meshswarm.model.volume import HeldVolumes
-from meshswarm.reports.explain import standby as words
+from meshswarm.reports.explain import group_words as words
 from meshswarm.reports.explain.ways_out import failback
 from meshswarm.reports.problems.codes import ADVICE, NOTE, WARNING, Code
-from meshswarm.reports.problems.nodes import after_old_data
-from meshswarm.reports.problems.problem import START, Remedy, run
-from meshswarm.reports.problems.standby_copies import (
+from meshswarm.reports.problems.group_copies import (
     GroupFinding,
     gets_new_copy,
     is_away_since,
     lost_keeper,
     of_copies,
 )
+from meshswarm.reports.problems.nodes import after_old_data
+from meshswarm.reports.problems.problem import START, Remedy, run
 from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MAX_VOLUMES
-from meshswarm.store.lookups.standby import (
-    can_start_groups,
-    groups_by_volume,
-    needs_capacity,
-    sorted_groups,
-)
-from meshswarm.store.lookups.standby_prospects import (
+from meshswarm.store.lookups.group_prospects import (
     IF_CAPACITY,
     failed_checks,
     prospect_of_data,
     whole_copies,
 )
 from meshswarm.store.lookups.streams import why_no_groups
+from meshswarm.store.lookups.volume_groups import (
+    can_start_groups,
+    groups_by_volume,
+    needs_capacity,
+    sorted_groups,
+)
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import owner_of, places_of, unnamed_home
 from meshswarm.store.view import View

@@ -23,14 +23,14 @@ from meshswarm.model.standby import (
     snapshot_name,
 )
 from meshswarm.model.task import TaskState
-from meshswarm.reports.explain.standby import switched
+from meshswarm.reports.explain.group_words import switched
 from meshswarm.reports.feature_events import group_changes
-from meshswarm.reports.problems.standby import under_way
+from meshswarm.reports.problems.volume_groups import under_way
 from meshswarm.store.apply import Applied
 from meshswarm.store.assignments import GroupAssignment
 from meshswarm.store.commands import Command
 from meshswarm.store.lookups.mirrors import refuses_epoch
-from meshswarm.store.lookups.standby import sorted_groups, volume_groups_of, why_cannot_start
+from meshswarm.store.lookups.volume_groups import sorted_groups, volume_groups_of, why_cannot_start
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.topics.standby import (
     GroupReport,
