@@ -184,8 +184,9 @@ def judge(new: RehearsalRun, old: RehearsalRun, *, is_strict: bool) -> None:
     raise RehearsalFailed(
         f"the release has failed its rehearsal: {failed.text}",
         details=failed.lines,
-        hint="no service or data was changed; try a fix with `meshswarm plan --rehearse`. If only "
-        "the copy's lack of internet is the reason, deploy with --no-rehearse or `rehearse: false`",
+        hint="no service or data was changed; try a fix with `meshswarm plan --rehearse`. If the "
+        "copy only lacks the internet, another stack or memory, deploy with --no-rehearse or "
+        "`rehearse: false`",
     )
 
 

@@ -138,12 +138,16 @@ def abandoned(view: View) -> list[ArchivedVolume]:
 
 def lacks_base(view: View, database: Database) -> bool:
     """Return whether a backup must begin, since the newest one cannot use the database's WAL."""
+    if not _needs_base(view, database):
+        return False
+    return database.row is None or not any(_is_blank(view, x) for x in databases_in(view))
+
+
+def _needs_base(view: View, database: Database) -> bool:
     archive, volume = database.archive, database.volume
     runs = archive.line and not archive.failure and tasks_using(view, database.node_id, [volume])
     newest = next((part.recovery for _, part in _saved(view, volume)), None)
-    if not runs or (newest is not None and newest.line == archive.line):
-        return False
-    return database.row is None or not any(_is_blank(view, x) for x in databases_in(view))
+    return bool(runs) and (newest is None or newest.line != archive.line)
 
 
 def _saved(view: View, volume: str) -> Iterator[tuple[Backup, Part]]:
@@ -174,4 +178,8 @@ def why_not_archived(view: View) -> dict[str, str]:
             found[database.volume] = why
         elif _is_blank(view, database):
             found[database.volume] = "it has started empty, and needs a restore or `backup run`"
+        elif _needs_base(view, database) and not lacks_base(view, database):
+            found[database.volume] = (
+                "it needs `backup run`, since another database has started empty"
+            )
     return found

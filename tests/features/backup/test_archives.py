@@ -199,6 +199,17 @@ def test_a_new_line_gets_a_base_unless_its_database_has_started_empty(system, is
     assert is_due != ("backup run" in archives.why_not_archived(world.view).get("rows", ""))
 
 
+def test_a_time_after_a_snapshot_replays_the_wal_of_a_line_that_has_ended():
+    world = Shop()
+    at_ms = world.base() + 60_000
+    world.wait(30_000)
+    world.do(KeepSnapshot(id=world.row.id))
+    world.wait(60_000)
+    world.archive("after a restore")
+
+    assert Goal(at_ms=at_ms) == planned(world.view, "shop_db", until_ms=at_ms)[0].goal
+
+
 def test_only_a_time_within_the_last_days_replays_wal():
     world = Shop()
     times = [world.base() for _ in range(12)]
@@ -274,6 +285,8 @@ def test_the_kept_wal_follows_the_lag_up_to_a_quarter_of_the_disk(data, monkeypa
     assert 0 == change(400)
     monkeypatch.setattr(DataFolder, "wal_budget", lambda _: 2 << 30)
     assert 512 == change(100)
+    (data.volume / AUTO_FILE).write_text("wal_keep_size = '10GB'\n")
+    assert 0 == change(100)
 
 
 def test_only_the_setting_of_the_node_is_removed():

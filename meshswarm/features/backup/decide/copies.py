@@ -24,7 +24,7 @@ from meshswarm.store.lookups.backups import (
     plan_of,
     spec_named,
 )
-from meshswarm.store.lookups.streams import archives_in
+from meshswarm.store.lookups.streams import archives_in, is_archiving
 from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.view import View
@@ -344,6 +344,10 @@ def copy_until(
     is_gone = any(item.node_id and is_lost(view, item.node_id) for item in data)
     if until_ms is None and not is_gone:
         return copy
+    if copy.origin and until_ms and is_archiving(view):  # a restore may have ended the line since
+        saved = (x for x in ended if not x.origin and x.content.started_at_ms <= until_ms)
+        last = next((x for x in saved if any(part_for(x.content, item) for item in data)), None)
+        lines |= {recovery.line for recovery in (bases(last) if last else ())}
     if not bases(copy):  # the database was stopped at that time, and its WAL may have gone on
         based = (x for x in ended if any(recovery.line in lines for recovery in bases(x)))
         copy = next((x for x in based if has_later_wal(view, x.content)), copy)

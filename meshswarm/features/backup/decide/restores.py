@@ -41,6 +41,7 @@ from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.lookups.volumes import name_for
 from meshswarm.store.topics.volumes import ForgetVolumes
+from meshswarm.store.versions import WITH_ARCHIVES, is_earlier
 from meshswarm.store.view import View
 
 
@@ -156,8 +157,8 @@ def _content(view: View, group: Sequence[Data], node_id: NodeId, until_ms: int |
         when = "" if until_ms is None else f" up to {utc_time(until_ms)}"
         raise NotFound(f"no backup{when} has the data of {title}", hint="meshswarm backup ls")
     parts = {data.name: part for data in wanted if (part := part_for(backup, data))}
-    row = restore_of(view, group, node_id, backup.id, parts)
-    return with_goal(row, Goal(at_ms=until_ms or 0))
+    goal = Goal(at_ms=until_ms or 0)
+    return with_goal(restore_of(view, group, node_id, backup.id, parts, goal=goal), goal)
 
 
 def with_goal(row: Restore, goal: Goal | None) -> Restore:
@@ -184,8 +185,8 @@ def restore_of(
     dumps = filter(None, (dump_of(view, name) for name in parts if with_dumps))
     users, names = _users(view, group), {data.name for data in group}
     imports, trials, rebuilt = [], {}, set()
-    # Only the WAL reaches a given time, so it takes the place of a dump.
-    replayed = {name for name, part in parts.items() if part.recovery and goal and goal.at_ms}
+    # The WAL reaches a later time than a dump, so it takes the place of one.
+    replayed = {name for name, part in parts.items() if part.recovery and goal}
     for dump in (spec for spec in dumps if spec.restore):
         for slot, spec in [user for user in users if user[1].name == dump.service][:1]:
             own = {
@@ -249,6 +250,10 @@ def _target(
         against = [f"has its own {name}" for on, name in held if on == node.id and name in names]
         against += map(str, fit(unit, node, occupancy.of(node.id), WITHOUT_COMPANY))
         against += [] if node.id in image_nodes(view) else ["runs no containers now"]
+        if is_earlier(node, WITH_ARCHIVES) and any(
+            x.recovery and not x.recovery.label for x in restore.parts
+        ):
+            against.append("cannot replay this WAL before its upgrade")
         if against:
             reasons.append(f"{node.name} {against[0]}")
         else:

@@ -37,6 +37,9 @@ SEGMENT = re.compile(r"[0-9A-F]{24}")
 class LocalDatabase(ABC):
     """The part of `Database` that only reads files and asks the server."""
 
+    _commit = "on"
+    """The `synchronous_commit` of the node's own commits."""
+
     def __init__(self, agent: Agent, containers: Containers) -> None:
         self._agent, self._containers, self._do = agent, containers, containers.calls.finish
 
@@ -68,7 +71,7 @@ class LocalDatabase(ABC):
         """Return a position after all confirmed commits."""
         now_ms = self._agent.host.wall_ms()
         return await mark_of(
-            self._containers, await self._data(), self._session, "meshswarm", now_ms
+            self._containers, await self._data(), self._session, "meshswarm", now_ms, self._commit
         )
 
     async def fill_batch(self, batch: Path, start: int, mark: Mark) -> int:

@@ -333,6 +333,7 @@ async def mark_of(
     connect: Callable[[], AbstractAsyncContextManager[Psql]],
     name: str,
     now_ms: int,
+    commit: str = "on",
 ) -> Mark:
     """Return a position after all confirmed commits, even if the server has shut down."""
     do = containers.calls.finish
@@ -343,7 +344,7 @@ async def mark_of(
         mark = evolve(mark, commits=str(control))
     else:
         async with connect() as psql:
-            mark = codec.structure(await psql.ask(MARK.format(name=name)), Mark)
+            mark = codec.structure(await psql.ask(MARK.format(name=name, commit=commit)), Mark)
     return evolve(mark, forks=forks, system=control.system)
 
 

@@ -222,7 +222,7 @@ SETTLE = "checkpoint; select pg_current_wal_flush_lsn() - '0/0'"
 """Commits wait only once the checkpointer has read the setting, which a checkpoint proves."""
 
 MARK = """
-set synchronous_commit = on;
+set synchronous_commit = {commit};
 select (extract(epoch from clock_timestamp()) * 1000)::bigint as at_ms,
   pg_create_restore_point('{name}') - '0/0' as position, pg_current_xact_id() \\gset
 select jsonb_build_object(
@@ -230,7 +230,7 @@ select jsonb_build_object(
   'at_ms', :at_ms, 'position', :position, 'flushed', pg_current_wal_flush_lsn() - '0/0',
   'timeline', timeline_id) from pg_control_checkpoint()
 """
-"""The commit makes the point durable, also on the standby."""
+"""The commit makes the point durable. With `on`, it also waits for the standby."""
 
 COMMITS = "select to_jsonb(pg_current_snapshot()::text)"
 """Changes with each commit that has written something."""

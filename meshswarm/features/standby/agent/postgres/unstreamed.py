@@ -50,6 +50,9 @@ _KEPT = re.compile(rb"^wal_keep_size = '(0x[0-9a-f]{1,8})'\n", re.MULTILINE)
 class UnstreamedDatabase(LocalDatabase):
     """The `Database` of an `ArchivedVolume`."""
 
+    _commit = "local"
+    """Waiting for a user's own replica could take all WAL senders, and so lock that replica out."""
+
     def __init__(
         self, agent: Agent, containers: Containers, volumes: VolumeData, row: ArchivedVolume
     ) -> None:
@@ -285,6 +288,8 @@ def _kept_mb(data: DataFolder) -> int:
 
 def change_of_kept(data: DataFolder, archive: Archive) -> int:
     """Return the megabytes of WAL that the server should keep from now on; 0 for no change."""
+    if re.search(rb"(?im)^\s*wal_keep_size\b", without_kept(data.read(AUTO_FILE))):
+        return 0  # a user has just set it
     lag_bytes = _written(data) - archive.position if archive.line else 0
     wanted_mb = wal_to_keep(lag_bytes, data.wal_budget()) >> 20
     return 0 if wanted_mb == _kept_mb(data) else wanted_mb
