@@ -1,11 +1,14 @@
 """Nodes and clients before release 0.6 are refused, and clients of 0.6 keep working."""
 
+import asyncio
+
 import pytest
 from attrs import evolve
 
 from meshswarm.client import connected
+from meshswarm.cluster.agents.sessions import BEAT
 from meshswarm.cluster.members.join_token import TokenContent
-from meshswarm.errors import Conflict, Denied
+from meshswarm.errors import Conflict, Denied, Unavailable
 from meshswarm.formats import codec
 from meshswarm.mesh import keys
 from meshswarm.mesh.endpoint import Endpoint
@@ -124,6 +127,28 @@ async def test_a_client_of_0_6_gets_rows_without_the_attributes_that_it_lacks(tm
                 reply = await client.call(Lane.DATA, call, body | of_0_6)
                 assert b"0.7.0" in b"".join(reply.payloads)
                 assert b"lacks_wireguard" not in b"".join(reply.payloads)
+
+
+async def test_a_node_registers_its_new_fields_once_the_last_manager_is_upgraded(tmp_path):
+    described = NodeDescription(meshswarm_version="0.7.0", wire=Wire(lacks_wireguard=True))
+    hello = SessionHello(registration=evolve(registration("0.7.0"), description=described))
+    async with managers(tmp_path, 1, clients=(WORKER,)) as cluster, worker_of(cluster) as endpoint:
+        leader = await cluster.leads()
+        link = endpoint.link(leader.peer)
+        own = {"node_id": leader.peer.id, "name": leader.name, "role": NodeRole.MANAGER}
+        await leader.propose(evolve(registration("0.6.0"), **own))
+        async with link.stream(Lane.DATA, "session.open", codec.unstructure(hello)) as chunks:
+            await anext(chunks)
+            assert (await leader.read()).nodes[WORKER.id].description != described
+            await leader.propose(evolve(registration("0.7.0"), **own, incarnation=2))
+            async with asyncio.timeout(PATIENCE_S):
+                while not link.notify(Lane.CONTROL, BEAT, [1, 1]):  # noqa: ASYNC110
+                    await asyncio.sleep(0.01)
+                with pytest.raises(Unavailable, match="registers again"):
+                    await anext(chunks)
+        async with link.stream(Lane.DATA, "session.open", codec.unstructure(hello)) as chunks:
+            await anext(chunks)
+        assert (await leader.read()).nodes[WORKER.id].description == described
 
 
 async def test_a_host_of_an_earlier_release_joins_only_as_a_worker(tmp_path):

@@ -192,6 +192,7 @@ async def _convert_retained(client: Client, tell: Tell) -> list[str]:
 
 
 async def _convert(client: Client, row: VolumeGroup, patience_s: float, tell: Tell) -> None:
+    await _await_description(client, row.primary, patience_s)
     await client.propose(ConvertVolumeGroup(id=row.id))
     view = await _follow(client, row, patience_s, tell, until_in_sync=False)
     names = frozenset(spec.name for spec in members_of(view, row)).intersection(view.service_ids)
@@ -206,6 +207,17 @@ async def _convert(client: Client, row: VolumeGroup, patience_s: float, tell: Te
         tell(info(f"{row.title}: it is mirrored, and in sync on {listed(copies)}"))
     else:
         tell(warning(f"{row.title}: it is mirrored, but has no standby: see `meshswarm status`"))
+
+
+async def _await_description(client: Client, node_id: NodeId, patience_s: float) -> None:
+    """Wait until the node says whether it can mirror. The log lacks that during an upgrade."""
+    deadline_s = time.monotonic() + patience_s
+    async with latest_of(views(client)) as latest:
+        while time.monotonic() < deadline_s:
+            node = (await latest.next()).nodes.get(node_id)
+            pool = node.description.volume_pool if node else None
+            if pool is None or pool.mirror_obstacle is not None:
+                return
 
 
 async def _follow(

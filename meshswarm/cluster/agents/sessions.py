@@ -38,7 +38,7 @@ from meshswarm.model.node import Node, NodeRole
 from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments, SessionHello
 from meshswarm.store.commands import RegisterNode
 from meshswarm.store.handlers.files import is_for
-from meshswarm.store.versions import too_old
+from meshswarm.store.versions import RELEASE, managers_know, too_old
 from meshswarm.store.view import View
 
 log = logging.getLogger("meshswarm.sessions")
@@ -93,6 +93,8 @@ class AgentSessions:
         self._turns = driver.feed.turns
         self._serving: dict[NodeId, int] = {}
         self._serving_peers: dict[NodeId, Peer] = {}
+        self._in_part: set[NodeId] = set()
+        """The nodes that registered during an upgrade, so that their rows lack the new fields."""
         self._watches: dict[NodeId, Watch] = {}
         """The event that wakes the session of each node."""
         self._vouching = HeartbeatVouching(driver.core.id)
@@ -218,7 +220,8 @@ class AgentSessions:
         now, core = self._awake_s(), self._driver.core
         self._heard.note(peer.id, now)
         self._vouching.heard(peer.id, sequence, _loop_ms())
-        if self._twins.registered(peer.id) != incarnation and peer.id in self._watches:
+        is_outdated = self._twins.registered(peer.id) != incarnation or self._can_complete(peer.id)
+        if is_outdated and peer.id in self._watches:
             self._watches[peer.id].wake()  # to end the session, so that the node registers again
         if (asker := self._asked.pop(peer.id, None)) is not None:
             self._tell_soon(asker)
@@ -269,6 +272,10 @@ class AgentSessions:
         if self._falls_behind:
             raise Unavailable(f"it cannot follow the log: {self._driver.fitness.unfit_because}")
         await self._refuse_twin(peer, registration.incarnation)
+        if managers_know(self._driver.feed.view, RELEASE):
+            self._in_part.discard(peer.id)
+        else:
+            self._in_part.add(peer.id)
         await self._register(registration)
         incarnation = registration.incarnation
         self._serving[peer.id] = incarnation
@@ -305,10 +312,16 @@ class AgentSessions:
                 raise Unavailable("the cluster forgot this node while it was away")
             if self._twins.registered(node_id) > incarnation:
                 raise Unavailable("a newer process of this node has registered")
+            if self._can_complete(node_id):
+                raise Unavailable("all managers are upgraded, so the node registers again")
             change = await self._encoded(sent.next_in_parts(*watch.take()))
             if change:
                 yield change
                 await asyncio.sleep(GATHER_S)
+
+    def _can_complete(self, node_id: NodeId) -> bool:
+        """Return whether the log would now take the fields that the node's row lacks."""
+        return node_id in self._in_part and managers_know(self._driver.feed.view, RELEASE)
 
     async def _encoded(self, parts: Iterator[AssignmentChange]) -> bytes:
         """Encode a change, one part in each turn of the event loop. Returns no bytes if it is
