@@ -26,7 +26,7 @@ PRIVATE = {
 
 EXCEPTIONS = {
     # Stored values, and parts of ids. Other managers and earlier releases must find the same.
-    "model/standby.py": ("the former volume set",),
+    "model/volume_group.py": ("the former volume set",),
     "formats/text_codes.py": ("it had no room for the tasks", "the way back"),
     "control/standby/shapes.py": ("volume set",),
     "store/handlers/jobs.py": ("fire",),

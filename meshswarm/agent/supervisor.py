@@ -47,7 +47,7 @@ from meshswarm.agent.task_record import (
     TaskRecord,
     Wait,
 )
-from meshswarm.agent.volumes.standby import VolumeGroups, task_lease_age_ms, why_held_back
+from meshswarm.agent.volumes.group_gate import VolumeGroups, task_lease_age_ms, why_held_back
 from meshswarm.errors import Unavailable
 from meshswarm.ids import Index, TaskId
 from meshswarm.model.service import RuntimeKind

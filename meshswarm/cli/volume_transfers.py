@@ -13,7 +13,7 @@ from meshswarm.cli.terminal.output import Column, Listing
 from meshswarm.cli.terminal.progress import act
 from meshswarm.client import Client
 from meshswarm.control.volumes.transfer_locks import state_of
-from meshswarm.model.standby import TakeoverKind, VolumeGroup
+from meshswarm.model.volume_group import TakeoverKind, VolumeGroup
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.reports.wording import instant
 from meshswarm.store.lookups.volume_groups import sorted_groups

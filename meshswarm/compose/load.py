@@ -28,7 +28,7 @@ from meshswarm.compose.convert.project_files import (
     with_files,
 )
 from meshswarm.compose.convert.shared_namespaces import with_services, with_shared_folders
-from meshswarm.compose.convert.standby import exempt_in
+from meshswarm.compose.convert.standby_keys import exempt_in
 from meshswarm.compose.convert.volume_backups import with_backups
 from meshswarm.compose.default_names import normalised
 from meshswarm.compose.diagnostics import Report

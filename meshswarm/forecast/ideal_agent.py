@@ -25,7 +25,7 @@ from meshswarm.agent.task_record import (
     Stop,
     TaskRecord,
 )
-from meshswarm.agent.volumes.standby import VolumeGroups
+from meshswarm.agent.volumes.group_gate import VolumeGroups
 from meshswarm.cluster.change_feed import Watch
 from meshswarm.errors import Unavailable
 from meshswarm.forecast.clock import EventLoop

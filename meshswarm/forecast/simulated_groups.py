@@ -13,7 +13,8 @@ from meshswarm.forecast.ideal import IdealManagers
 from meshswarm.forecast.outage_log import Meter, OutageLog
 from meshswarm.formats.wording import seconds, span
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import (
+from meshswarm.model.task import TaskState
+from meshswarm.model.volume_group import (
     Conversion,
     Copying,
     CopyState,
@@ -22,7 +23,6 @@ from meshswarm.model.standby import (
     VolumeGroup,
     snapshot_name,
 )
-from meshswarm.model.task import TaskState
 from meshswarm.reports.explain.group_words import switched
 from meshswarm.reports.feature_events import group_changes
 from meshswarm.reports.problems.volume_groups import under_way
@@ -32,7 +32,7 @@ from meshswarm.store.commands import Command
 from meshswarm.store.lookups.mirrors import refuses_epoch
 from meshswarm.store.lookups.volume_groups import sorted_groups, volume_groups_of, why_cannot_start
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     GroupReport,
     ReportConversion,
     ReportDropped,

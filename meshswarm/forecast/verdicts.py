@@ -27,9 +27,9 @@ from meshswarm.model.entry import DNS_TTL_S, ENTRY
 from meshswarm.model.file import Config, FileKind
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Service, ServiceSpec
-from meshswarm.model.standby import PROTECTION, CopyState, Protection, VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume import LostNode
+from meshswarm.model.volume_group import PROTECTION, CopyState, Protection, VolumeGroup
 from meshswarm.reports.problems.managers import broken_links, needed_managers
 from meshswarm.reports.verdict import MOST_NAMED, Caveat, Gap, Survival, Verdict
 from meshswarm.store.lookups.backups import is_trial

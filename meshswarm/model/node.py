@@ -12,7 +12,7 @@ from meshswarm.model.network import Wire
 from meshswarm.model.node_condition import ConditionKind, NodeCondition, Symptoms
 from meshswarm.model.resources import DeviceOffer, Resources
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import PoolFacts
+from meshswarm.model.volume_group import PoolFacts
 
 ARCHITECTURES: Mapping[str, str] = {
     "x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386",

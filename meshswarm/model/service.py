@@ -16,9 +16,9 @@ from meshswarm.model.placement import Placement
 from meshswarm.model.probe import Probes
 from meshswarm.model.resources import DeviceRequest, Resources
 from meshswarm.model.rollout import UpdatePolicy
-from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import LostNode, Mount
 from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.model.volume_group import StandbyPolicy
 
 
 class Condition(Enum):

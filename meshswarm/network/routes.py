@@ -18,7 +18,7 @@ from meshswarm.model.entry import HttpEntry
 from meshswarm.model.network import EndpointMode, Network, Port, Wire
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.model.wal import Stream
 from meshswarm.network.endpoints import TaskEndpoint, endpoint_of
 from meshswarm.store.lookups.backups import is_held

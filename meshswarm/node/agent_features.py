@@ -12,7 +12,7 @@ from attrs import evolve
 from meshswarm.agent.agent import Agent
 from meshswarm.agent.memory_watch import MemoryWatch
 from meshswarm.agent.volumes.data import VolumeData
-from meshswarm.agent.volumes.standby import CheckStart
+from meshswarm.agent.volumes.group_gate import CheckStart
 from meshswarm.entry.traffic import ANSWERING
 from meshswarm.features.autoscale.agent import LoadServer
 from meshswarm.features.backup.agent.archiving import Archiver, Databases
@@ -38,8 +38,8 @@ from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.model.kept_logs import LIST_KEPT, READ_KEPT
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import PoolFacts
-from meshswarm.model.standby_messages import CONVERT_RETAINED
+from meshswarm.model.volume_group import PoolFacts
+from meshswarm.model.volume_group_messages import CONVERT_RETAINED
 from meshswarm.node import systemd
 lazy from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
 lazy from meshswarm.features.compose_projects.agent import ProjectEngine, Projects

@@ -26,8 +26,8 @@ from meshswarm.model.node import (
 )
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.traffic_report import EndpointReport, endpoint_reports, traffic_changes
 from meshswarm.reports.feature_events import (

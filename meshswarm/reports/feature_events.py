@@ -8,7 +8,7 @@ from meshswarm.control.volumes.transfer_locks import state_of
 from meshswarm.formats.text_codes import in_words
 from meshswarm.model.backup import Backup, Restore
 from meshswarm.model.git import Drift, GitEvent, GitSource, GitStack
-from meshswarm.model.standby import CopyState, TakeoverKind, VolumeGroup
+from meshswarm.model.volume_group import CopyState, TakeoverKind, VolumeGroup
 from meshswarm.model.volume_transfer import TransferPhase
 from meshswarm.reports.explain.group_words import copy_state, switched
 from meshswarm.reports.git import commit_line, drift_line, hold_line, reason_line

@@ -37,8 +37,8 @@ from meshswarm.ids import TaskId
 from meshswarm.model.job import Concurrency, Job, Run, RunPhase
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service, TaskSpec
-from meshswarm.model.standby import CopyState
 from meshswarm.model.task import Reason, Task, TaskState
+from meshswarm.model.volume_group import CopyState
 from meshswarm.reports.explain.replicas import warnings_of
 from meshswarm.reports.explain.rollout import tell_rollout, tell_run, why_rollout_waits
 from meshswarm.reports.explain.slots import (

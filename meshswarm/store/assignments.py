@@ -12,9 +12,9 @@ from meshswarm.model.entry import ENTRY
 from meshswarm.model.host_data import fenced
 from meshswarm.model.registry import NeededImage, images_needed
 from meshswarm.model.service import ServiceSpec, TaskSpec
-from meshswarm.model.standby import GroupPeer, VolumeGroup
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
 from meshswarm.model.volume import LostNode
+from meshswarm.model.volume_group import GroupPeer, VolumeGroup
 from meshswarm.store.commands import RegisterNode
 from meshswarm.store.lookups.backups import rehearsed_by
 from meshswarm.store.lookups.volume_groups import (

@@ -45,7 +45,7 @@ from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
 from meshswarm.store.topics.git import PauseSource, SyncSource
 from meshswarm.store.topics.stack_revisions import RollBackStack
-from meshswarm.store.topics.standby import UserGroupCommand
+from meshswarm.store.topics.volume_groups import UserGroupCommand
 from meshswarm.store.view import View
 
 _OF_ENTRY = ("service", "job", "config", NETWORK)

@@ -55,8 +55,8 @@ from meshswarm.store.topics import members as member_commands
 from meshswarm.store.topics import nodes as node_commands
 from meshswarm.store.topics import pools as pool_commands
 from meshswarm.store.topics import stack_revisions as revision_commands
-from meshswarm.store.topics import standby as standby_commands
 from meshswarm.store.topics import vitals
+from meshswarm.store.topics import volume_groups as group_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.topics.cluster import (
     ForgetNetwork,
@@ -167,26 +167,24 @@ REGISTRY: Mapping[type, Row] = {
         transfers.begin, "begin transfer {id}: {kind} of {names}", needs=DEPLOY
     ),
     volume_commands.CancelTransfer: Row(transfers.cancel, "cancel transfer {id}", needs=DEPLOY),
-    standby_commands.MoveVolumeGroup: Row(
-        takeovers.move, "move {group} to {node_id}", needs=DEPLOY
-    ),
-    standby_commands.SeizeVolumeGroup: Row(
+    group_commands.MoveVolumeGroup: Row(takeovers.move, "move {group} to {node_id}", needs=DEPLOY),
+    group_commands.SeizeVolumeGroup: Row(
         takeovers.seize, "take {group} from its unhealthy node", needs=DEPLOY
     ),
-    standby_commands.ReturnVolumeGroup: Row(
+    group_commands.ReturnVolumeGroup: Row(
         takeovers.go_back, "return {group} to its former node", needs=DEPLOY
     ),
-    standby_commands.ConvertVolumeGroup: Row(conversions.convert, "convert {group}"),
-    standby_commands.AcceptLoss: Row(
+    group_commands.ConvertVolumeGroup: Row(conversions.convert, "convert {group}"),
+    group_commands.AcceptLoss: Row(
         takeovers.accept_loss, "accept the loss of writes to {group}", needs=DEPLOY
     ),
-    standby_commands.KeepSnapshot: Row(
+    group_commands.KeepSnapshot: Row(
         volume_groups.keep_snapshot, "keep a snapshot of {group}", needs=DEPLOY
     ),
-    standby_commands.DropSnapshot: Row(
+    group_commands.DropSnapshot: Row(
         volume_groups.drop_snapshot, "remove snapshot {name} of {group}", needs=DEPLOY
     ),
-    standby_commands.RestoreSnapshot: Row(
+    group_commands.RestoreSnapshot: Row(
         takeovers.restore, "return {group} to snapshot {name}", needs=DEPLOY
     ),
     node_commands.ForgetNode: Row(nodes.forget_node, "remove node {node_id}"),
@@ -295,30 +293,26 @@ REGISTRY: Mapping[type, Row] = {
         transfers.report, "{node_id} reports on {phase} for transfer {id}"
     ),
     node_commands.AnnounceShutdown: Row(agents.announce_shutdown, "node {node_id} shuts down"),
-    standby_commands.ReportPrimary: Row(
-        volume_groups.report_primary, "{node_id} reports on {group}"
-    ),
-    standby_commands.ReportStandby: Row(
+    group_commands.ReportPrimary: Row(volume_groups.report_primary, "{node_id} reports on {group}"),
+    group_commands.ReportStandby: Row(
         takeovers.report_standby, "the copy of {group} on {node_id} is {state}"
     ),
-    standby_commands.ReportStartCheck: Row(
+    group_commands.ReportStartCheck: Row(
         volume_groups.report_start_check, "{node_id} has checked whether it could take {group} over"
     ),
     node_commands.ReportSymptoms: Row(agents.report_symptoms, "{node_id} reports its symptoms"),
-    standby_commands.ReportFenced: Row(takeovers.report_fenced, "{node_id} has fenced {group}"),
-    standby_commands.ReportLastWrite: Row(
+    group_commands.ReportFenced: Row(takeovers.report_fenced, "{node_id} has fenced {group}"),
+    group_commands.ReportLastWrite: Row(
         takeovers.report_last_write, "{node_id} reports its last write to {group}"
     ),
-    standby_commands.ReportMirror: Row(
+    group_commands.ReportMirror: Row(
         volume_groups.report_mirror, "{node_id} ends round {round} of {group}"
     ),
-    standby_commands.ReportConversion: Row(conversions.report, "{node_id} converts {group}"),
-    standby_commands.ReportSync: Row(
-        streams.report_sync, "{node_id} ends round {round} of {group}"
-    ),
-    standby_commands.ReportServer: Row(streams.report_server, "{node_id} serves {group}"),
-    standby_commands.ReportArchive: Row(streams.report_archive, "{node_id} archives {group}"),
-    standby_commands.ReportDropped: Row(
+    group_commands.ReportConversion: Row(conversions.report, "{node_id} converts {group}"),
+    group_commands.ReportSync: Row(streams.report_sync, "{node_id} ends round {round} of {group}"),
+    group_commands.ReportServer: Row(streams.report_server, "{node_id} serves {group}"),
+    group_commands.ReportArchive: Row(streams.report_archive, "{node_id} archives {group}"),
+    group_commands.ReportDropped: Row(
         volume_groups.report_dropped, "{node_id} has removed its copy of {group}"
     ),
     node_commands.AnnounceRestart: Row(
@@ -413,20 +407,18 @@ REGISTRY: Mapping[type, Row] = {
         cluster.record_owners, lambda c, _: f"record {count(len(c.owners), 'owner')}"
     ),
     volume_commands.AdvanceTransfer: Row(transfers.advance, "transfer {id} ends {phase}"),
-    standby_commands.ShapeVolumeGroup: Row(volume_groups.shape, "put {group} on {node_id}"),
-    standby_commands.SetStandbys: Row(
+    group_commands.ShapeVolumeGroup: Row(volume_groups.shape, "put {group} on {node_id}"),
+    group_commands.SetStandbys: Row(
         volume_groups.set_standbys,
         lambda c, view: f"{say.Phrases(c, view)['group']} has {count(len(c.node_ids), 'standby')}",
     ),
-    standby_commands.GuideStream: Row(streams.guide, "guide the stream of {group}"),
-    standby_commands.DoubtStreams: Row(streams.doubt_all, "doubt all synchronous standbys"),
-    standby_commands.BeginTakeover: Row(takeovers.begin, "begin a takeover of {group}: {kind}"),
-    standby_commands.NoteStopped: Row(takeovers.note_stopped, "the tasks of {group} have ended"),
-    standby_commands.CancelTakeover: Row(
-        takeovers.cancel, "cancel the takeover of {group}{message}"
-    ),
-    standby_commands.CloseFailback: Row(takeovers.close_failback, "{group} works on its new node"),
-    standby_commands.SwitchPrimary: Row(takeovers.switch, "{node_id} takes {group} over"),
+    group_commands.GuideStream: Row(streams.guide, "guide the stream of {group}"),
+    group_commands.DoubtStreams: Row(streams.doubt_all, "doubt all synchronous standbys"),
+    group_commands.BeginTakeover: Row(takeovers.begin, "begin a takeover of {group}: {kind}"),
+    group_commands.NoteStopped: Row(takeovers.note_stopped, "the tasks of {group} have ended"),
+    group_commands.CancelTakeover: Row(takeovers.cancel, "cancel the takeover of {group}{message}"),
+    group_commands.CloseFailback: Row(takeovers.close_failback, "{group} works on its new node"),
+    group_commands.SwitchPrimary: Row(takeovers.switch, "{node_id} takes {group} over"),
     NumberNode: Row(networks.number_node, "node {node_id} has number {number}"),
     PutNetwork: Row(
         networks.put_network,

@@ -33,10 +33,10 @@ from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Revision, Service
 from meshswarm.model.stack import Owner, Stack
 from meshswarm.model.stack_revision import StackRevision
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task
 from meshswarm.model.vitals import Observation
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.model.wal import ArchivedVolume
 from meshswarm.store.persistent_map import Map

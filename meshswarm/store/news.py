@@ -13,7 +13,9 @@ from meshswarm.model.git import SourceSpec
 from meshswarm.model.network import Wire
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.stack import Stack
-from meshswarm.model.standby import (
+from meshswarm.model.task import TaskStatus
+from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_group import (
     Conversion,
     KeptSnapshot,
     Mirroring,
@@ -22,8 +24,6 @@ from meshswarm.model.standby import (
     TakeoverKind,
     VolumeGroup,
 )
-from meshswarm.model.task import TaskStatus
-from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.wal import ArchivedVolume
 from meshswarm.store.commands import (
     Batch,
@@ -37,7 +37,7 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.topics.backups import ForgetArchive, RecordArchive
 from meshswarm.store.topics.jobs import RemoveJob
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     ConvertVolumeGroup,
     KeepSnapshot,
     ReportConversion,

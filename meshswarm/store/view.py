@@ -42,9 +42,9 @@ lazy from meshswarm.model.network import Network
 lazy from meshswarm.model.node_pool import NodePool
 lazy from meshswarm.model.registry import RegistryLogin
 lazy from meshswarm.model.stack_revision import StackRevision
-lazy from meshswarm.model.standby import VolumeGroup
 lazy from meshswarm.model.vitals import Observation
 lazy from meshswarm.model.volume import HeldVolumes
+lazy from meshswarm.model.volume_group import VolumeGroup
 lazy from meshswarm.model.volume_transfer import VolumeTransfer
 lazy from meshswarm.model.wal import ArchivedVolume
 lazy from meshswarm.store.rows import Row

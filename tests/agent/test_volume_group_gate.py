@@ -7,7 +7,7 @@ from attrs import evolve, frozen
 
 from meshswarm.agent import plan
 from meshswarm.agent.task_record import Fetch, Held, Prepare, Report, Start, TaskRecord, Wait
-from meshswarm.agent.volumes.standby import task_lease_age_ms, why_held_back
+from meshswarm.agent.volumes.group_gate import task_lease_age_ms, why_held_back
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import AssignmentChange, GroupAssignment, assignments_of
 from tests.support.standby_world import A, StandbyWorld, stateful

@@ -20,8 +20,8 @@ from meshswarm.model.placement import Placement, Strategy
 from meshswarm.model.resources import DeviceRequest
 from meshswarm.model.rollout import RolloutPhase, UpdatePolicy
 from meshswarm.model.service import HealthCheck, ServiceSpec, TaskSpec
-from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.store.commands import PauseRollout, PutConfig, PutService, RemoveService
 from meshswarm.store.topics.docker_objects import DeclareNetwork, PostService
 from tests.support.fake_cluster import cluster_of, service, then

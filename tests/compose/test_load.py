@@ -29,8 +29,8 @@ from meshswarm.model.service import (
     TaskSpec,
 )
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import LostNode, Mount, MountKind
+from meshswarm.model.volume_group import StandbyPolicy
 from tests.compose.loading import in_service, loaded, service
 
 FULL = """\

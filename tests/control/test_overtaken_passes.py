@@ -10,7 +10,7 @@ from meshswarm.model.resources import Resources
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store.commands import Batch, PutService
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     BeginTakeover,
     CancelTakeover,
     MoveVolumeGroup,

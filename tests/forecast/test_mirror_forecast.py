@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.model.node import Availability
-from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.reports.verdict import verdict_row
 from meshswarm.store.commands import PutService, UpdateNode
 from tests.actions.standby.test_protection import CACHE, DB, WEB, Shop, keyed

@@ -4,7 +4,7 @@ import pytest
 
 from meshswarm.forecast.forecast import Managers, Question, forecast_with_view
 from meshswarm.model.node import Availability
-from meshswarm.model.standby import CopyState
+from meshswarm.model.volume_group import CopyState
 from meshswarm.store.commands import PutService, UpdateNode
 from tests.support.standby_world import A, B, C, StandbyWorld, stateful
 

@@ -12,8 +12,8 @@ from meshswarm.features.entry.agent.holds import FOR_OTHERS_S, Holds
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.rollout import FailureAction, UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Dependency
-from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.task import Health, Reason, TaskState
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.network.endpoints import Standing
 from meshswarm.network.routes import held_by, routes_of
 from meshswarm.network.rules import balancing_of
@@ -21,7 +21,7 @@ from meshswarm.store.commands import PutService, RestartService
 from meshswarm.store.lookups.replacements import clients_of
 from meshswarm.store.lookups.stopped import stopped
 from meshswarm.store.topics.nodes import AnnounceShutdown
-from meshswarm.store.topics.standby import MoveVolumeGroup
+from meshswarm.store.topics.volume_groups import MoveVolumeGroup
 from tests.support import outlooks
 from tests.support.routed import labelled
 from tests.support.standby_world import StandbyWorld, stateful

@@ -17,7 +17,7 @@ from meshswarm.network.routes import route_of, routes_of
 from meshswarm.network.rules import Balancing, balancing_of, with_successors
 from meshswarm.network.takeovers import FORMER_S, WAIT_S, TakeoverHolds
 from meshswarm.store.lookups.stopped import stopped
-from meshswarm.store.topics.standby import MoveVolumeGroup
+from meshswarm.store.topics.volume_groups import MoveVolumeGroup
 from meshswarm.store.view import Table
 from tests.network.test_holds import WEB, World, member
 from tests.support import outlooks

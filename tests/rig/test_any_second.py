@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from meshswarm.model.standby import Copying
+from meshswarm.model.volume_group import Copying
 from meshswarm.store.lookups.archives import why_not_archived
 from tests.rig.test_postgres import Site
 from tests.support.dev import eventually

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from meshswarm.model.standby import LEASE_S, CopyState
+from meshswarm.model.volume_group import LEASE_S, CopyState
 from tests.support.dev import eventually
 from tests.support.restic_keys import create_cheap_repository
 from tests.support.shop_hosts import view

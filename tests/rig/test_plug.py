@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from meshswarm.agent.network.netserver.directory import Directory
-from meshswarm.model.standby import SHORT_LEASE_S, TakeoverKind
+from meshswarm.model.volume_group import SHORT_LEASE_S, TakeoverKind
 from tests.support.dev import eventually
 from tests.support.seeds import sampled
 from tools.rig import postgres

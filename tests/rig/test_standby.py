@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshswarm.model.standby import LEASE_S, CopyState, VolumeGroup
+from meshswarm.model.volume_group import LEASE_S, CopyState, VolumeGroup
 from tests.rig.test_services import are_ready, view
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE

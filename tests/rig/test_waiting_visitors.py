@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from meshswarm.model.standby import CopyState
+from meshswarm.model.volume_group import CopyState
 from tests.rig.test_services import are_ready, view
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE

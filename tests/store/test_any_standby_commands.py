@@ -5,11 +5,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshswarm.features.standby.agent.mirrored.mirrors import roles_of
-from meshswarm.model.standby import Change, CopyState, TakeoverKind, VolumeGroup
+from meshswarm.model.volume_group import Change, CopyState, TakeoverKind, VolumeGroup
 from meshswarm.store.command_text import MAX_LENGTH, in_words
 from meshswarm.store.commands import Command, decode_command, encode_command
 from meshswarm.store.lookups.mirrors import may_go_alone, refuses_epoch
-from meshswarm.store.topics import standby as standby_commands
+from meshswarm.store.topics import volume_groups as standby_commands
 from meshswarm.store.topics.volumes import ForgetVolumes
 from meshswarm.store.view_encoding import decode_view, encode_view
 from tests.support.builders import commit

@@ -15,15 +15,15 @@ from meshswarm.model.job import JobSpec
 from meshswarm.model.network import NetworkUse
 from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import Change, StandbyPolicy
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_group import Change, StandbyPolicy
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store import commands
 from meshswarm.store.command_access import check_command, stack_of, touched_by
 from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.commands import Batch, Group, PutConfig, PutService, PutStack, Simple
 from meshswarm.store.topics import jobs as job_commands
-from meshswarm.store.topics import standby as standby_commands
+from meshswarm.store.topics import volume_groups as standby_commands
 from meshswarm.store.topics import volumes as volume_commands
 from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
 from meshswarm.store.topics.credentials import PutRegistryLogin, RemoveRegistryLogin

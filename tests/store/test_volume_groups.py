@@ -8,12 +8,12 @@ from meshswarm.errors import Conflict
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeRole
-from meshswarm.model.standby import SHORT_LEASE_S, CopyState, TakeoverKind
+from meshswarm.model.volume_group import SHORT_LEASE_S, CopyState, TakeoverKind
 from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store.assignments import AssignmentChange, Encoder, SentAssignments
 from meshswarm.store.commands import Command, RemoveService
 from meshswarm.store.handlers.standby.volume_groups import KEPT_RELEASES, MAX_KEPT
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     AcceptLoss,
     BeginTakeover,
     CancelTakeover,

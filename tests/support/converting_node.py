@@ -10,8 +10,8 @@ from meshswarm.features.standby.agent.mirrored.primaries import MirrorPrimaries
 from meshswarm.features.standby.agent.old_pool.conversions import Conversions
 from meshswarm.features.standby.agent.old_pool.filler import ImageFiller
 from meshswarm.features.standby.agent.old_pool.groups import OldPrimaries, leave_old_pool
-from meshswarm.model.standby import Conversion, TakeoverKind
-from meshswarm.store.topics.standby import BeginTakeover, NoteStopped
+from meshswarm.model.volume_group import Conversion, TakeoverKind
+from meshswarm.store.topics.volume_groups import BeginTakeover, NoteStopped
 from tests.support.builders import commit
 from tests.support.patience import PATIENCE_S
 

@@ -17,7 +17,9 @@ from meshswarm.model.rollout import RolloutPhase, RolloutReason
 from meshswarm.model.service import Mode
 from meshswarm.model.stack import Stack, StackSpec
 from meshswarm.model.stack_revision import RevisionNote, RevisionOutcome, StackRevision
-from meshswarm.model.standby import (
+from meshswarm.model.task import Reason, TaskState
+from meshswarm.model.volume import HeldVolumes, Mount, MountKind
+from meshswarm.model.volume_group import (
     CopyState,
     KeptSnapshot,
     Standby,
@@ -25,8 +27,6 @@ from meshswarm.model.standby import (
     TakeoverKind,
     VolumeGroup,
 )
-from meshswarm.model.task import Reason, TaskState
-from meshswarm.model.volume import HeldVolumes, Mount, MountKind
 from meshswarm.reports.verdict import Survival, Verdict
 from tests.support import routed
 from tests.support.builders import NOW_MS

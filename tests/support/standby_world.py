@@ -10,15 +10,15 @@ from meshswarm.model.network import DEFAULT_POOL, Wire
 from meshswarm.model.node import Node
 from meshswarm.model.node_condition import ConditionKind, NodeCondition, Symptoms
 from meshswarm.model.service import RuntimeKind, ServiceSpec
-from meshswarm.model.standby import CopyState, PoolFacts, StandbyPolicy, VolumeGroup
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_group import CopyState, PoolFacts, StandbyPolicy, VolumeGroup
 from meshswarm.store.commands import Command, PutService
 from meshswarm.store.lookups.mirrors import refuses_epoch
 from meshswarm.store.lookups.volume_groups import sorted_groups, volume_group_of
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics.nodes import ReportSymptoms
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     GroupReport,
     ReportDropped,
     ReportMirror,

@@ -30,7 +30,7 @@ from meshswarm.model.volume_transfer import TransferKind
 from meshswarm.store import commands
 from meshswarm.store.log_entry import Request
 from meshswarm.store.lookups.backups import backup_under_way, data_in
-from meshswarm.store.topics import backups, credentials, entry, git, members, standby, volumes
+from meshswarm.store.topics import backups, credentials, entry, git, members, volume_groups, volumes
 from meshswarm.store.topics.images import NameImage, PutImage
 from meshswarm.store.topics.vitals import KeepLastWords
 from meshswarm.store.topics.volumes import BeginTransfer, CancelTransfer
@@ -154,7 +154,9 @@ class Life(UncheckedWorld, pool_world.World):
         attempt = self.view.git_stacks["shop"].attempt
         self.do(commands.PutStack(spec=stack, note=RevisionNote(), git_attempt=attempt), "git@repo")
         self.wait(60_000)
-        self.do(standby.KeepSnapshot(id=self.row.id, stack="shop", stack_revision=self.rounds))
+        self.do(
+            volume_groups.KeepSnapshot(id=self.row.id, stack="shop", stack_revision=self.rounds)
+        )
         web_id = self.view.service_ids["shop_web"]
         self.do(commands.ScaleService(service_id=web_id, replicas=1 + self.rounds % 2))
         self.do(commands.RunJob(job_id=self.view.job_ids["shop_mail"]))

@@ -11,7 +11,7 @@ from collections import defaultdict
 from contextlib import ExitStack
 from functools import partial
 
-from meshswarm.model.standby import CopyState
+from meshswarm.model.volume_group import CopyState
 from tests.support.dev import eventually
 from tests.support.shop_hosts import view
 from tools.bench.lab import emit, say, spread

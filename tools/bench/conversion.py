@@ -17,8 +17,8 @@ from attrs import evolve
 
 from meshswarm.features.standby.agent.old_pool.trees import WRITE_NS
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import VolumeGroup
-from meshswarm.store.topics.standby import KeepSnapshot
+from meshswarm.model.volume_group import VolumeGroup
+from meshswarm.store.topics.volume_groups import KeepSnapshot
 from tests.support.btrfs_pools import GROUP, MIB, Host, sh
 from tests.support.converting_node import ConvertingNode
 from tests.support.standby_world import StandbyWorld

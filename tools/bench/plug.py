@@ -22,7 +22,7 @@ from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 
-from meshswarm.model.standby import CopyState
+from meshswarm.model.volume_group import CopyState
 from tests.support import forked
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE

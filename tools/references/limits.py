@@ -45,8 +45,8 @@ from meshswarm.model import alert, autoscale, kept_logs, network, node, registry
 from meshswarm.model.build import MAX_BUILDS, MAX_CONTEXT_BYTES
 from meshswarm.model.git import MAX_CA_BYTES, MAX_TEXT, MAX_TOKEN_BYTES, MAX_WARNINGS
 from meshswarm.model.node_pool import MAX_POOL_EVENTS, MAX_POOL_NODES
-from meshswarm.model.standby import MAX_COPIES
 from meshswarm.model.volume_backup import MAX_KEPT_BACKUPS
+from meshswarm.model.volume_group import MAX_COPIES
 from meshswarm.store import revisions
 from meshswarm.store.handlers import (
     agents,

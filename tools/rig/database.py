@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import CopyState, VolumeGroup
+from meshswarm.model.volume_group import CopyState, VolumeGroup
 from tests.support.dev import Dev, eventually
 from tests.support.shop_hosts import view
 from tools.rig import postgres

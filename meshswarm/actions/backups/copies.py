@@ -29,21 +29,21 @@ from meshswarm.model import volume_backup
 from meshswarm.model.backup import Origin, OriginKind, Restore
 from meshswarm.model.backup_messages import LIST_REPLACED, REMOVE_REPLACED, Replaced
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import VolumeGroup
-from meshswarm.model.standby_messages import (
+from meshswarm.model.volume_backup import KeptBackup
+from meshswarm.model.volume_group import VolumeGroup
+from meshswarm.model.volume_group_messages import (
     LIST_RETAINED,
     REMOVE_RETAINED,
     SNAPSHOT_SIZES,
     RetainedData,
     RetainedOrder,
 )
-from meshswarm.model.volume_backup import KeptBackup
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.group_prospects import doubt_of_fence
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.streams import has_pool
 from meshswarm.store.lookups.volume_transfers import name_of
-from meshswarm.store.topics.standby import DropSnapshot
+from meshswarm.store.topics.volume_groups import DropSnapshot
 from meshswarm.store.view import Table, View
 
 TABLES = (*restoring.TABLES, Table.STACKS, Table.OWNERS, Table.MEMBERS)

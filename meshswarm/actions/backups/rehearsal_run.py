@@ -25,9 +25,9 @@ from meshswarm.ids import TaskId
 from meshswarm.model.backup import REHEARSAL, TRIAL, Rehearsal, Restore, TrialResult, trial_files
 from meshswarm.model.pipe import PipeKind, PipeRequest
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.commands import Command
-from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
+from meshswarm.store.topics.volume_groups import DropSnapshot, KeepSnapshot
 from meshswarm.store.view import Table, View
 
 LINES = 30

@@ -24,7 +24,7 @@ from meshswarm.ids import Version
 from meshswarm.model.backup import Rehearsal
 from meshswarm.model.file import pin_key
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups.stack_revisions import migrations_of
 from meshswarm.store.view import Table, View
 

@@ -25,12 +25,12 @@ from meshswarm.formats.wording import listed, size, utc_time
 from meshswarm.mesh.requests import whole_of
 from meshswarm.model.backup import OriginKind, Part, Restore, RestorePhase
 from meshswarm.model.host_data import is_within
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups import backups
 from meshswarm.store.lookups.volume_groups import groups_by_volume, members_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.topics.backups import BeginRestores
-from meshswarm.store.topics.standby import RestoreSnapshot
+from meshswarm.store.topics.volume_groups import RestoreSnapshot
 from meshswarm.store.view import Table, View
 
 TABLES = (*backups.TABLES, Table.TASKS, Table.REVISIONS, Table.RUNS, Table.NETWORKS)

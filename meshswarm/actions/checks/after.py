@@ -25,8 +25,8 @@ from meshswarm.ids import Index
 from meshswarm.model.network import Port
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Reason, Task
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.explain.replicas import warnings_of
 from meshswarm.reports.wording import node_name

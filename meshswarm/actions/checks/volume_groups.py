@@ -33,8 +33,8 @@ from meshswarm.model.host_data import data_paths, fenced, is_sandboxed, is_share
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.volume import LostNode, MountKind
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.reports.explain.group_words import divisions
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MAX_VOLUMES

@@ -11,8 +11,8 @@ from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.answers import Answer, leader_of
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.node import Node, NodeState
-from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
+from meshswarm.model.volume_group_messages import Statuses
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.problems import listing
 from meshswarm.reports.problems.problem import START, ClockReading

@@ -20,7 +20,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.member import Member
 from meshswarm.model.node import Availability
 from meshswarm.model.rollout import UpdateOrder
-from meshswarm.model.standby import CopyState, VolumeGroup
+from meshswarm.model.volume_group import CopyState, VolumeGroup
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.explain.slots import is_down
 from meshswarm.reports.why import why

@@ -27,7 +27,7 @@ from meshswarm.formats.wording import listed, size
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.file import PATH_LABEL
 from meshswarm.model.member import Member, MemberRole
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.reports.overlay import AGAINST_REFUSAL
 from meshswarm.store.guards.powers import grant_command, needs_grants, powers_in
 from meshswarm.store.lookups.owners import Owners

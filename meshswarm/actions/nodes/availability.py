@@ -12,7 +12,7 @@ from meshswarm.errors import Conflict, first_of
 from meshswarm.formats.wording import listed
 from meshswarm.ids import TaskId
 from meshswarm.model.node import Availability
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import MoveTasks, UpdateNode
 from meshswarm.store.lookups.volume_groups import sorted_groups

@@ -49,8 +49,8 @@ from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionOutcome
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups.stack_revisions import (
     find_revision,
     latest_revision,

@@ -13,8 +13,8 @@ from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.image import short
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import PROTECTION, StandbyPolicy
 from meshswarm.model.volume import MountKind
+from meshswarm.model.volume_group import PROTECTION, StandbyPolicy
 from meshswarm.reports.plain import plain
 
 MAX_VALUE = 60

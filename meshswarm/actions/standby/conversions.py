@@ -19,13 +19,13 @@ from meshswarm.formats.wording import count, listed, seconds, size
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import ItemKind
 from meshswarm.model.node import Node, NodeRole, NodeState
-from meshswarm.model.standby import VolumeGroup
-from meshswarm.model.standby_messages import CONVERT_RETAINED, LIST_RETAINED, RetainedData
+from meshswarm.model.volume_group import VolumeGroup
+from meshswarm.model.volume_group_messages import CONVERT_RETAINED, LIST_RETAINED, RetainedData
 from meshswarm.store.lookups.backups import restores_under_way
 from meshswarm.store.lookups.streams import has_pool
 from meshswarm.store.lookups.volume_groups import find_volume_group, members_of
 from meshswarm.store.lookups.volume_transfers import name_of
-from meshswarm.store.topics.standby import ConvertVolumeGroup
+from meshswarm.store.topics.volume_groups import ConvertVolumeGroup
 from meshswarm.store.versions import RELEASE, is_earlier, managers_know
 from meshswarm.store.view import View
 

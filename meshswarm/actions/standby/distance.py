@@ -6,7 +6,7 @@ from meshswarm.actions.events import Tell, note
 from meshswarm.actions.standby.takeovers import ask_nodes
 from meshswarm.client import Client
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.network.trial import ROUND_TRIPS
 from meshswarm.reports.explain.group_words import short_title
 from meshswarm.store.lookups.volume_groups import sorted_groups

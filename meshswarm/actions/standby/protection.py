@@ -38,8 +38,8 @@ from meshswarm.model.host_data import is_within
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import specs_of
-from meshswarm.model.standby import PROTECTION, Protection, StandbyPolicy
 from meshswarm.model.volume import LostNode, MountKind
+from meshswarm.model.volume_group import PROTECTION, Protection, StandbyPolicy
 from meshswarm.store.lookups.volume_groups import (
     groups_by_volume,
     protection_of,

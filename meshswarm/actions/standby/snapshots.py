@@ -20,7 +20,7 @@ from meshswarm.model.file import pin_key
 from meshswarm.model.postgres import Goal
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import KeptSnapshot, VolumeGroup
+from meshswarm.model.volume_group import KeptSnapshot, VolumeGroup
 from meshswarm.reports.wording import instant
 from meshswarm.store.handlers.files import is_as_asked
 from meshswarm.store.handlers.standby.volume_groups import find_kept
@@ -28,7 +28,7 @@ from meshswarm.store.lookups.stack_revisions import latest_revision, revisions_o
 from meshswarm.store.lookups.streams import streamed
 from meshswarm.store.lookups.volume_groups import members_of, sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of
-from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
+from meshswarm.store.topics.volume_groups import DropSnapshot, KeepSnapshot
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.backups.opening import opened
 lazy from meshswarm.features.backup.decide.copies import snapshot_name

@@ -28,14 +28,14 @@ from meshswarm.formats.wording import listed, seconds
 from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import whole_of
 from meshswarm.model.node import Node, NodeState
-from meshswarm.model.standby import (
+from meshswarm.model.volume_group import (
     CopyState,
     Offer,
     Takeover,
     TakeoverKind,
     VolumeGroup,
 )
-from meshswarm.model.standby_messages import (
+from meshswarm.model.volume_group_messages import (
     LIST_RETAINED,
     STATUS,
     CopyStatus,
@@ -64,7 +64,7 @@ from meshswarm.store.lookups.volume_groups import (
 )
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
 from meshswarm.store.lookups.volumes import refuse_slot
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     AcceptLoss,
     MoveVolumeGroup,
     ReturnVolumeGroup,

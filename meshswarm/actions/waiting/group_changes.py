@@ -6,7 +6,7 @@ from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.wanted import volume_groups_with, volumes_in, wishes_in
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups.streams import can_keep
 from meshswarm.store.lookups.volume_groups import groups_by_volume, sorted_groups, volume_group_of
 from meshswarm.store.view import View

@@ -15,7 +15,7 @@ from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.saved.state_file import ContactFile
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.task_record import TaskRecord
-from meshswarm.agent.volumes.standby import is_given_up
+from meshswarm.agent.volumes.group_gate import is_given_up
 from meshswarm.errors import Unavailable
 from meshswarm.ids import TaskId
 

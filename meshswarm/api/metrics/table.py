@@ -26,9 +26,9 @@ from meshswarm.model.job import Job, Run, RunPhase
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.service import Service, ServiceSpec
-from meshswarm.model.standby import CopyState, Standby, VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.model.vitals import Requests
+from meshswarm.model.volume_group import CopyState, Standby, VolumeGroup
 from meshswarm.reports.explain.group_words import lag_ms_of, lost_ms_of
 from meshswarm.reports.problems.services import is_failed
 from meshswarm.store.lookups.alerts import queue_of

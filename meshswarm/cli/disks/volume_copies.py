@@ -13,10 +13,10 @@ from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
 from meshswarm.model.host_data import data_paths, is_path, path_of
 from meshswarm.model.node import UNHEALTHY, UNHEALTHY_EVENT
-from meshswarm.model.standby import Standby, VolumeGroup
-from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Task
 from meshswarm.model.volume import FILES_VOLUME, HeldVolumes
+from meshswarm.model.volume_group import Standby, VolumeGroup
+from meshswarm.model.volume_group_messages import Statuses
 from meshswarm.reports.explain.group_words import (
     conversion_step,
     copies_in_lines,

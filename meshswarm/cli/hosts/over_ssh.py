@@ -24,7 +24,7 @@ from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.formats.pasted_line import CONTEXT, decode
 from meshswarm.formats.wording import listed
 from meshswarm.model.node import NodeRole, NodeState
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.settings import ManagerRow
 
 

@@ -19,7 +19,7 @@ from meshswarm.cli.terminal.rows import effects
 from meshswarm.cli.volume_transfers import Volume
 from meshswarm.client import Client
 from meshswarm.features.backup.decide.copies import snapshot_name
-from meshswarm.store.topics.standby import KeepSnapshot
+from meshswarm.store.topics.volume_groups import KeepSnapshot
 from meshswarm.store.view import Table
 
 TABLES = (Table.NODES, Table.HELD_VOLUMES, Table.VOLUME_SETS)

@@ -46,9 +46,9 @@ from meshswarm.errors import Invalid
 from meshswarm.features.backup.decide.copies import Copy, all_snapshots
 from meshswarm.formats.wording import listed, size
 from meshswarm.model.backup import OriginKind
-from meshswarm.model.standby import KeptSnapshot
-from meshswarm.model.standby_messages import RetainedData
 from meshswarm.model.volume_backup import KeptBackup, name_parts
+from meshswarm.model.volume_group import KeptSnapshot
+from meshswarm.model.volume_group_messages import RetainedData
 from meshswarm.reports.wording import instant
 from meshswarm.store.lookups import backups
 from meshswarm.store.view import Table, View

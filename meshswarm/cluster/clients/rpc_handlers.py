@@ -43,7 +43,7 @@ from meshswarm.store.topics.nodes import (
     RecordNodeEvent,
     ReportSymptoms,
 )
-from meshswarm.store.topics.standby import GroupReport
+from meshswarm.store.topics.volume_groups import GroupReport
 from meshswarm.store.topics.volumes import ClaimTransfer, ReportTransfer
 from meshswarm.store.versions import too_old
 from meshswarm.store.view import Key, Table, View

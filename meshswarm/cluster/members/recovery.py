@@ -34,7 +34,7 @@ from meshswarm.store.log_entry import LogEntry
 from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.topics.members import SetMemberAddress
 from meshswarm.store.topics.nodes import RecordNodeEvent
-from meshswarm.store.topics.standby import CancelTakeover, DoubtStreams
+from meshswarm.store.topics.volume_groups import CancelTakeover, DoubtStreams
 from meshswarm.store.view import View
 
 TERM_STEP = 1_000_000

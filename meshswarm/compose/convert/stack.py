@@ -33,7 +33,7 @@ from meshswarm.compose.convert.image_updates import with_image_updates
 from meshswarm.compose.convert.mounts import driver_options
 from meshswarm.compose.convert.networks import with_names
 from meshswarm.compose.convert.placements import devices_of, placement_of
-from meshswarm.compose.convert.standby import standby_of
+from meshswarm.compose.convert.standby_keys import standby_of
 from meshswarm.compose.convert.update_order import with_usual_order
 from meshswarm.compose.diagnostics import Unfit
 from meshswarm.compose.source import dotenv

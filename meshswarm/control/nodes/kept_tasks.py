@@ -9,8 +9,8 @@ from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.volumes.homes import forget_command, move_advice
 from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups.group_prospects import groups_keeping
 from meshswarm.store.lookups.volume_groups import group_among, is_switching, sorted_groups
 from meshswarm.store.lookups.volume_transfers import name_of, transfer_using

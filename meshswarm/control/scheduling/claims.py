@@ -22,8 +22,8 @@ from meshswarm.control.volumes.host_volumes import held_by, is_lost
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.node import Node
 from meshswarm.model.service import Service
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.store.lookups.replacements import Place, Vacancies, last_placed
 from meshswarm.store.lookups.volume_groups import group_among

@@ -13,8 +13,8 @@ from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.host_data import data_paths
 from meshswarm.model.service import Mode, RestartCondition, Service, ServiceSpec
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import DesiredState, Reason, Task
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups.volume_groups import can_start_groups, is_switching, members_of
 from meshswarm.store.view import View
 

@@ -19,8 +19,8 @@ from meshswarm.control.standby.wanted import company_of, volumes_in
 from meshswarm.control.volumes.host_volumes import data_for
 from meshswarm.ids import NodeId
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Reason, Task
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups.volume_groups import group_among, members_of
 from meshswarm.store.lookups.volumes import names_on, slot_of
 from meshswarm.store.view import View

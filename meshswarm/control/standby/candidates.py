@@ -7,7 +7,7 @@ from meshswarm.control.scheduling.loads import Load
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import CopyState, Standby, VolumeGroup
+from meshswarm.model.volume_group import CopyState, Standby, VolumeGroup
 from meshswarm.store.lookups.mirrors import can_link
 from meshswarm.store.lookups.streams import streamed, why_no_groups
 from meshswarm.store.lookups.volume_groups import can_start_groups, members_of, why_cannot_start

@@ -3,9 +3,9 @@
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.standby.shapes import stop_in_order
 from meshswarm.formats.wording import span
-from meshswarm.model.standby import Conversion, Takeover, TakeoverKind, VolumeGroup
+from meshswarm.model.volume_group import Conversion, Takeover, TakeoverKind, VolumeGroup
 from meshswarm.store.lookups.volume_transfers import is_being_restored, tasks_beside, tasks_using
-from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, NoteStopped
+from meshswarm.store.topics.volume_groups import BeginTakeover, CancelTakeover, NoteStopped
 
 LAST_DIFFERENCE_MS = 900_000
 """How long the tasks may stay stopped. The primary looks at each file, and copies what differs."""

@@ -23,7 +23,7 @@ from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
 from meshswarm.model.node import UNHEALTHY_EVENT, Availability, Node
 from meshswarm.model.node_condition import ConditionKind
-from meshswarm.model.standby import (
+from meshswarm.model.volume_group import (
     CopyState,
     Standby,
     Takeover,
@@ -43,7 +43,7 @@ from meshswarm.store.lookups.volume_transfers import (
     tasks_beside,
     tasks_using,
 )
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     BeginTakeover,
     CancelTakeover,
     NoteStopped,

@@ -15,7 +15,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import REPLACED_DAYS
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import Switch, VolumeGroup
+from meshswarm.model.volume_group import Switch, VolumeGroup
 from meshswarm.store.lookups.group_prospects import (
     Prospect,
     prospect_if_capacity,

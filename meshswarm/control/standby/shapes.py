@@ -22,8 +22,8 @@ from meshswarm.control.standby.wanted import (
 )
 from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.node import Availability, NodeState
-from meshswarm.model.standby import MAX_HISTORY, Change, Switch, VolumeGroup
 from meshswarm.model.task import DesiredState, Reason, Task
+from meshswarm.model.volume_group import MAX_HISTORY, Change, Switch, VolumeGroup
 from meshswarm.store.commands import SetDesired
 from meshswarm.store.handlers.standby.volume_groups import MAX_VOLUME_GROUPS, MAX_VOLUMES, NAME
 from meshswarm.store.lookups.backups import data_in
@@ -37,7 +37,7 @@ from meshswarm.store.lookups.volume_transfers import (
     transfer_using,
 )
 from meshswarm.store.lookups.volumes import places_of, slot_of
-from meshswarm.store.topics.standby import ShapeVolumeGroup
+from meshswarm.store.topics.volume_groups import ShapeVolumeGroup
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 

@@ -29,8 +29,8 @@ from meshswarm.model.network import MAX_ADDRESSED_TASKS
 from meshswarm.model.node import Availability, Node, NodeRole, NodeState
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.service import RuntimeKind, Service
-from meshswarm.model.standby import CopyState, Standby, TakeoverKind, VolumeGroup
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume_group import CopyState, Standby, TakeoverKind, VolumeGroup
 from meshswarm.store.lookups.streams import streamed, why_no_groups
 from meshswarm.store.lookups.volume_groups import (
     addresses_in,
@@ -40,7 +40,12 @@ from meshswarm.store.lookups.volume_groups import (
     standby_addresses,
     why_cannot_start,
 )
-from meshswarm.store.topics.standby import CloseFailback, GuideStream, MoveVolumeGroup, SetStandbys
+from meshswarm.store.topics.volume_groups import (
+    CloseFailback,
+    GuideStream,
+    MoveVolumeGroup,
+    SetStandbys,
+)
 from meshswarm.store.view import View
 
 ZONE_LABEL = "zone"

@@ -29,7 +29,7 @@ from meshswarm.control.standby.standbys import (
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.text_codes import TOO_OLD
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import (
+from meshswarm.model.volume_group import (
     Offer,
     Takeover,
     TakeoverKind,
@@ -49,7 +49,7 @@ from meshswarm.store.lookups.volume_transfers import (
     tasks_beside,
     tasks_using,
 )
-from meshswarm.store.topics.standby import BeginTakeover, CancelTakeover, MoveVolumeGroup
+from meshswarm.store.topics.volume_groups import BeginTakeover, CancelTakeover, MoveVolumeGroup
 from meshswarm.store.view import View
 
 OFFERS_MS = 20_000

@@ -14,8 +14,8 @@ from meshswarm.control.colocation.finding import ColocatedGroup, partners_of, sl
 from meshswarm.control.colocation.groups import groups_in, specs_in
 from meshswarm.model.host_data import is_shared
 from meshswarm.model.service import RuntimeKind, ServiceSpec
-from meshswarm.model.standby import StandbyPolicy, VolumeGroup
 from meshswarm.model.volume import MountKind
+from meshswarm.model.volume_group import StandbyPolicy, VolumeGroup
 from meshswarm.store.handlers.standby.volume_groups import NAME
 from meshswarm.store.lookups.volume_groups import groups_by_volume, is_switching
 from meshswarm.store.lookups.volumes import awaits_carrying, name_for

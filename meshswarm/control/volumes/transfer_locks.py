@@ -6,7 +6,7 @@ from meshswarm.model.service import Service, TaskSpec
 from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
 from meshswarm.store.commands import Simple
 from meshswarm.store.lookups.volume_transfers import mounted_on, name_of, title_of, unfinished
-from meshswarm.store.topics.standby import SwitchPrimary
+from meshswarm.store.topics.volume_groups import SwitchPrimary
 from meshswarm.store.topics.volumes import AdvanceTransfer
 from meshswarm.store.view import View
 

@@ -5,7 +5,7 @@ from meshswarm.errors import Denied
 from meshswarm.formats import codec
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.postgres import EXAMINE, FOLLOW, Examination
-from meshswarm.model.standby_messages import (
+from meshswarm.model.volume_group_messages import (
     CONVERT_RETAINED,
     LIST_RETAINED,
     REMOVE_RETAINED,

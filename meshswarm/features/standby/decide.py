@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Set
 
 from meshswarm.features.standby.mirror.interface import MirrorRole, MirrorStatus, Roles
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import KEPT_PREFIX, CopyState, TakeoverKind, VolumeGroup, order_of
+from meshswarm.model.volume_group import KEPT_PREFIX, CopyState, TakeoverKind, VolumeGroup, order_of
 
 
 def newest_copy(row: VolumeGroup, snapshots: Collection[str]) -> str:

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from attrs import Factory, frozen
 
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import CopyState, VolumeGroup
+from meshswarm.model.volume_group import CopyState, VolumeGroup
 
 MIB = 1 << 20
 

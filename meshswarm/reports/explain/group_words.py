@@ -12,7 +12,8 @@ from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.formats.text_codes import FAILBACK, in_words
 from meshswarm.formats.wording import listed, size, span
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import (
+from meshswarm.model.task import TaskState
+from meshswarm.model.volume_group import (
     LEASE_S,
     CopyState,
     Offer,
@@ -21,8 +22,7 @@ from meshswarm.model.standby import (
     TakeoverKind,
     VolumeGroup,
 )
-from meshswarm.model.standby_messages import CopyStatus, Statuses
-from meshswarm.model.task import TaskState
+from meshswarm.model.volume_group_messages import CopyStatus, Statuses
 from meshswarm.reports.problems.problem import MAX_SENTENCE
 from meshswarm.store.handlers.standby.mirrors import has_all_writes
 from meshswarm.store.lookups.group_prospects import Prospect

@@ -23,8 +23,8 @@ from meshswarm.model.backup import Backup
 from meshswarm.model.file import FileForm
 from meshswarm.model.job import RunPhase
 from meshswarm.model.service import Service
-from meshswarm.model.standby import CopyState, Switch, VolumeGroup
 from meshswarm.model.task import Reason, Task
+from meshswarm.model.volume_group import CopyState, Switch, VolumeGroup
 from meshswarm.reports.explain import group_words
 from meshswarm.reports.explain.group_words import lack_of
 from meshswarm.reports.problems.problem import Remedy

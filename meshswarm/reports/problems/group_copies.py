@@ -8,7 +8,7 @@ from attrs import frozen
 from meshswarm.control.standby.candidates import takers_of
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.model.node import Availability
-from meshswarm.model.standby import (
+from meshswarm.model.volume_group import (
     Copying,
     CopyState,
     Mirroring,

@@ -16,14 +16,14 @@ from meshswarm.formats.wording import listed, seconds, span
 from meshswarm.model.node import NodeRole
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.service import Service
-from meshswarm.model.standby import (
+from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_group import (
     CopyState,
     Switch,
     Takeover,
     TakeoverKind,
     VolumeGroup,
 )
-from meshswarm.model.volume import HeldVolumes
 from meshswarm.reports.explain import group_words as words
 from meshswarm.reports.explain.ways_out import failback
 from meshswarm.reports.problems.codes import ADVICE, NOTE, WARNING, Code

@@ -24,9 +24,9 @@ from meshswarm.model.rollout import UpdatePolicy
 from meshswarm.model.service import Dependency, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote
-from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import UNSENT, Mount
 from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.store.lookups.owners import NETWORK, STACK_LABEL, Named, Owners, uses_of
 from meshswarm.store.lookups.ports import PortUsers, ports_of
 from meshswarm.store.view import View

@@ -48,7 +48,7 @@ from meshswarm.store.lookups.stack_revisions import (
 from meshswarm.store.lookups.volume_groups import find_volume_group
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.stack_revisions import RevertStack, RollBackStack, SettleRevision
-from meshswarm.store.topics.standby import RestoreSnapshot
+from meshswarm.store.topics.volume_groups import RestoreSnapshot
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import Table, View
 

@@ -25,9 +25,9 @@ from meshswarm.model.backup import (
 )
 from meshswarm.model.host_data import below, is_shared_data, is_within, path_of
 from meshswarm.model.service import Service, ServiceSpec
-from meshswarm.model.standby import CopyState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
+from meshswarm.model.volume_group import CopyState
 from meshswarm.store.lookups.streams import archives_in, newest_base
 from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of

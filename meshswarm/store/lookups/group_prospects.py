@@ -9,7 +9,7 @@ from meshswarm.errors import Conflict
 from meshswarm.formats.wording import count, listed
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability
-from meshswarm.model.standby import CopyState, VolumeGroup
+from meshswarm.model.volume_group import CopyState, VolumeGroup
 from meshswarm.store.lookups.volume_groups import (
     can_start_groups,
     groups_by_volume,

@@ -1,7 +1,7 @@
 """Answer questions about mirrored volume groups, and about the nodes that can keep them."""
 
 from meshswarm.model.node import Node
-from meshswarm.model.standby import TakeoverKind, VolumeGroup
+from meshswarm.model.volume_group import TakeoverKind, VolumeGroup
 
 
 def can_mirror(node: Node) -> bool:

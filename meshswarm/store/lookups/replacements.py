@@ -9,8 +9,8 @@ from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.databases import program_of
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import RestartCondition, Service
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import STOPPED_OUTSIDE, DesiredState, Health, Reason, Task, TaskState
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups.volume_groups import takes_capacity
 from meshswarm.store.lookups.volumes import slot_of
 from meshswarm.store.persistent_map import Map

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from meshswarm.model.backup import PLAN, Backup, Part
 from meshswarm.model.node import Node
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.model.wal import Archive
 from meshswarm.store.view import View
 

@@ -12,7 +12,9 @@ from meshswarm.model.node import Node, NodeState
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import ServiceSpec, TaskSpec
-from meshswarm.model.standby import (
+from meshswarm.model.task import Task
+from meshswarm.model.volume import MountKind
+from meshswarm.model.volume_group import (
     PROTECTION,
     GroupPeer,
     Offer,
@@ -22,8 +24,6 @@ from meshswarm.model.standby import (
     VolumeGroup,
     order_of,
 )
-from meshswarm.model.task import Task
-from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.store.versions import WITH_START_CHECKS, is_earlier
 from meshswarm.store.view import View

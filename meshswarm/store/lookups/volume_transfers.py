@@ -9,10 +9,10 @@ from meshswarm.model.databases import program_of
 from meshswarm.model.host_data import is_within, path_of
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Mode, TaskSpec
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task, TaskState
 from meshswarm.model.volume import HeldVolumes, MountKind
 from meshswarm.model.volume_backup import BackupSource, BackupSpec
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.model.volume_transfer import (
     BEGUN,
     TransferKind,

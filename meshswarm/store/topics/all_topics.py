@@ -18,8 +18,8 @@ from meshswarm.store.topics.members import MemberCommand
 from meshswarm.store.topics.nodes import NodeCommand
 from meshswarm.store.topics.pools import PoolCommand, StepReplicas
 from meshswarm.store.topics.stack_revisions import StackRevisionCommand
-from meshswarm.store.topics.standby import VolumeGroupCommand
 from meshswarm.store.topics.vitals import JudgeRollout, KeepLastWords, Observe
+from meshswarm.store.topics.volume_groups import VolumeGroupCommand
 from meshswarm.store.topics.volumes import TransferCommand, VolumeCommand
 
 TopicCommand = (

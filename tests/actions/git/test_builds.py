@@ -15,8 +15,8 @@ from meshswarm.errors import Invalid, MeshswarmError, Unavailable
 from meshswarm.features.images.holders import Holders
 from meshswarm.model.image import Blob, Manifest
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import Standby, VolumeGroup
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_group import Standby, VolumeGroup
 from meshswarm.store.lookups.images import image_named
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.images import NameImage, PutImage

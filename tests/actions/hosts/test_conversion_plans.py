@@ -6,7 +6,7 @@ from attrs import evolve
 from meshswarm.actions.hosts import health, upgrade
 from meshswarm.actions.standby.conversions import Sizes
 from meshswarm.errors import Conflict
-from meshswarm.model.standby import Standby, VolumeGroup
+from meshswarm.model.volume_group import Standby, VolumeGroup
 from meshswarm.store.persistent_map import Map
 from tests.actions.hosts.test_whole_clusters import WITH_DOCKER, Cluster
 from tests.support.planned_hosts import GOAL, member_facts

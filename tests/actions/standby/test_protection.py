@@ -12,7 +12,7 @@ from meshswarm.actions.standby.protection import protected
 from meshswarm.compose.load import load
 from meshswarm.errors import Conflict, Invalid
 from meshswarm.model.pipe import PipeKind, PipeRequest
-from meshswarm.model.standby import PoolFacts
+from meshswarm.model.volume_group import PoolFacts
 from meshswarm.store.commands import PutService, PutStack, RemoveStack
 from meshswarm.store.topics.cluster import SetDefaults
 from tests.control.standby.test_findings import describe

@@ -33,7 +33,7 @@ from meshswarm.store.commands import (
 )
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.topics.stack_revisions import RollBackStack
-from meshswarm.store.topics.standby import MoveVolumeGroup
+from meshswarm.store.topics.volume_groups import MoveVolumeGroup
 from meshswarm.store.topics.volumes import BindPaths, ForgetVolumes
 from meshswarm.store.view import Table
 from tests.actions.standby.test_protection import AUTO, WEB, Shop, keyed, project

@@ -19,10 +19,10 @@ from meshswarm.model.autoscale import Scaling, Step, StepReason
 from meshswarm.model.backup import EXCLUDE, RestorePhase
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import Protocol, about_closed_port
-from meshswarm.model.standby import CopyState, Standby
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.vitals import Point, Requests
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_group import CopyState, Standby
 from meshswarm.reports.verdict import Caveat, Gap, Survival
 from meshswarm.store.topics.backups import BeginRestores
 from tests.support.builders import NOW_MS

@@ -22,13 +22,13 @@ from meshswarm.model.kept_logs import LIST_KEPT
 from meshswarm.model.node import NodeRole
 from meshswarm.model.registry import PrefetchReport
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import CopyState, snapshot_name
 from meshswarm.model.task import DesiredState, TaskState, TaskStatus
+from meshswarm.model.volume_group import CopyState, snapshot_name
 from meshswarm.network.trial import ROUND_TRIPS
 from meshswarm.store.apply import apply_command
 from meshswarm.store.commands import Batch, ReportTasks, TaskReport
 from meshswarm.store.lookups.volume_groups import volume_group_of
-from meshswarm.store.topics.standby import ReportDropped, ReportPrimary, ReportStandby
+from meshswarm.store.topics.volume_groups import ReportDropped, ReportPrimary, ReportStandby
 from meshswarm.store.view import Table, View
 from tests.support.fake_cluster import SINCE_MS, FakeClient, cluster_of
 from tests.support.standby_world import mirror_reports, mirroring

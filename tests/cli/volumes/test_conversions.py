@@ -4,8 +4,8 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.waiting import wait
-from meshswarm.model.standby_messages import RetainedData
-from meshswarm.store.topics.standby import ReportConversion
+from meshswarm.model.volume_group_messages import RetainedData
+from meshswarm.store.topics.volume_groups import ReportConversion
 from tests.cli.volumes.standby_cluster import DB, Cluster
 
 COMMAND = "cluster upgrade --volumes"

@@ -11,7 +11,7 @@ from meshswarm.answers import NodeStats, TaskStats
 from meshswarm.errors import Conflict, Denied
 from meshswarm.features.backup.decide.route_requests import RouteRequest
 from meshswarm.model.backup import TrialResult
-from meshswarm.model.standby import PoolFacts
+from meshswarm.model.volume_group import PoolFacts
 from tests.cli.volumes.standby_cluster import DB, PLAIN
 
 GB = 1 << 30

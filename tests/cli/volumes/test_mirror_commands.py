@@ -1,6 +1,6 @@
 """The commands speak of a mirrored group without lags and bounds."""
 
-from meshswarm.model.standby import PoolFacts
+from meshswarm.model.volume_group import PoolFacts
 from meshswarm.reports.problems.listing import problems_in
 from tests.cli.volumes.standby_cluster import DB
 

@@ -15,8 +15,8 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.features.compose_projects.messages import OldContainer, Sight
 from meshswarm.model.backup import Backup, Import, Part, PartKind, Restore
 from meshswarm.model.host_data import Content, PathLook
-from meshswarm.model.standby_messages import CopyStatus
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume_group_messages import CopyStatus
 from meshswarm.store.commands import SetGrace
 from tests.cli.volumes.standby_cluster import DB, PLAIN
 from tests.support.git_world import GitWorld

@@ -9,9 +9,9 @@ from meshswarm.actions.standby import takeovers
 from meshswarm.children.dashboard import take_over
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.features.pools.decide import capacity
-from meshswarm.model.standby import CopyState, PoolFacts, TakeoverKind
-from meshswarm.model.standby_messages import RetainedData
-from meshswarm.store.topics.standby import CancelTakeover
+from meshswarm.model.volume_group import CopyState, PoolFacts, TakeoverKind
+from meshswarm.model.volume_group_messages import RetainedData
+from meshswarm.store.topics.volume_groups import CancelTakeover
 from tests.cli.volumes.standby_cluster import DB
 from tests.support.standby_world import unconverted
 

@@ -13,12 +13,12 @@ from meshswarm.actions.standby import snapshots
 from meshswarm.errors import Denied, MeshswarmError
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.placement import Affinity, Placement
-from meshswarm.model.standby import CopyState, PoolFacts, StandbyPolicy
 from meshswarm.model.volume import HeldVolumes
+from meshswarm.model.volume_group import CopyState, PoolFacts, StandbyPolicy
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import PutStack
 from meshswarm.store.topics.stack_revisions import RollBackStack
-from meshswarm.store.topics.standby import KeepSnapshot
+from meshswarm.store.topics.volume_groups import KeepSnapshot
 from tests.cli.volumes.standby_cluster import DB, PLAIN, STANDBY
 
 CONFLICT = 6

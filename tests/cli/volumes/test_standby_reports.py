@@ -6,8 +6,8 @@ from meshswarm.actions.standby.takeovers import copy_statuses
 from meshswarm.api.dashboard.models.service_page import service_page
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.api.dashboard.models.usage import Usage
-from meshswarm.model.standby import PoolFacts
-from meshswarm.store.topics.standby import ReportStartCheck
+from meshswarm.model.volume_group import PoolFacts
+from meshswarm.store.topics.volume_groups import ReportStartCheck
 from tests.api.test_metrics import scraped
 from tests.cli.volumes.standby_cluster import DB
 from tests.support.clusters_shown import LED

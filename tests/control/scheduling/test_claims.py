@@ -12,7 +12,7 @@ from meshswarm.model.service import Mode
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.reports.why import why
 from meshswarm.store.lookups.volume_transfers import unfinished
-from meshswarm.store.topics.standby import MoveVolumeGroup
+from meshswarm.store.topics.volume_groups import MoveVolumeGroup
 from meshswarm.store.topics.volumes import (
     BeginTransfer,
     CancelTransfer,

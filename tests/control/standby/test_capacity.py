@@ -24,7 +24,7 @@ from meshswarm.reports.problems.volume_groups import findings
 from meshswarm.store.commands import RegisterNode, UpdateNode
 from meshswarm.store.lookups.group_prospects import groups_keeping
 from meshswarm.store.topics.nodes import AnnounceShutdown
-from meshswarm.store.topics.standby import AcceptLoss, MoveVolumeGroup
+from meshswarm.store.topics.volume_groups import AcceptLoss, MoveVolumeGroup
 from tests.control.standby.test_findings import said
 from tests.control.standby.test_streams import STREAMS, naming
 from tests.support.builders import service_spec

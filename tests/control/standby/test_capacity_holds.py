@@ -18,14 +18,14 @@ from meshswarm.model.service import (
     RestartPolicy,
 )
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.model.task import Health, TaskState
+from meshswarm.model.volume_group import CopyState, StandbyPolicy
 from meshswarm.reports.why import why
 from meshswarm.store.commands import RegisterNode, RollBackService, UpdateNode
 from meshswarm.store.lookups.volume_groups import is_switching, sorted_groups
 from meshswarm.store.lookups.volume_transfers import tasks_using
 from meshswarm.store.topics.nodes import AnnounceShutdown
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     KeepSnapshot,
     MoveVolumeGroup,
     ReportSync,

@@ -3,7 +3,7 @@
 import pytest
 
 from meshswarm.control.standby.conversions import LAST_DIFFERENCE_MS
-from meshswarm.store.topics.standby import ConvertVolumeGroup, KeepSnapshot, ReportConversion
+from meshswarm.store.topics.volume_groups import ConvertVolumeGroup, KeepSnapshot, ReportConversion
 from tests.control.standby.test_unconverted import NO_MIRROR, upgraded
 from tests.support.standby_world import A, B
 

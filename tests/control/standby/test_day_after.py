@@ -17,7 +17,7 @@ from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.problem import MAX_SENTENCE
 from meshswarm.reports.problems.volume_groups import findings, past_takeovers
 from meshswarm.store.assignments import group_assignments_of
-from meshswarm.store.topics.standby import ReportLastWrite, ReportServer
+from meshswarm.store.topics.volume_groups import ReportLastWrite, ReportServer
 from tests.control.standby.test_findings import describe
 from tests.control.standby.test_streams import STREAMS, naming
 from tests.control.standby.test_unhealthy_primaries import (

@@ -5,10 +5,10 @@ from attrs import evolve
 
 from meshswarm.cli.cluster import summary as status
 from meshswarm.control.standby.prospects import prospect_of
-from meshswarm.model.standby import CopyState
+from meshswarm.model.volume_group import CopyState
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.reports.explain.ways_out import outage_of, ways_out
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     AcceptLoss,
     MoveVolumeGroup,
 )

@@ -8,8 +8,8 @@ from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.features.alerts.decide.firing import TABLES, alert_changes, firing
 from meshswarm.features.alerts.leader import documents
 from meshswarm.model.alert import AlertChange, AlertKind
-from meshswarm.model.standby import CopyState, PoolFacts
-from meshswarm.model.standby_messages import CopyStatus
+from meshswarm.model.volume_group import CopyState, PoolFacts
+from meshswarm.model.volume_group_messages import CopyStatus
 from meshswarm.reports.event_history import changes, concerns, past
 from meshswarm.reports.explain import group_words
 from meshswarm.reports.explain.group_words import LOSS_ALERT_MS, LOSS_TOLD_MS
@@ -17,7 +17,7 @@ from meshswarm.reports.problems.group_copies import AWAY_MS, CATCH_UP_MS
 from meshswarm.reports.problems.volume_groups import HELP
 from meshswarm.reports.why import why
 from meshswarm.store.persistent_map import Map
-from meshswarm.store.topics.standby import AcceptLoss, MoveVolumeGroup
+from meshswarm.store.topics.volume_groups import AcceptLoss, MoveVolumeGroup
 from tests.api.test_metrics import has, scraped
 from tests.support.builders import only
 from tests.support.doctor_checks import check_standbys

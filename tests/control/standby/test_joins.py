@@ -10,12 +10,12 @@ from meshswarm.control.standby import wanted
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import Dependency
-from meshswarm.model.standby import Change, CopyState, StandbyPolicy, TakeoverKind
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume_group import Change, CopyState, StandbyPolicy, TakeoverKind
 from meshswarm.reports.problems.volume_groups import findings
 from meshswarm.store.commands import RestartService
 from meshswarm.store.lookups.volume_groups import groups_by_volume
-from meshswarm.store.topics.standby import KeepSnapshot, MoveVolumeGroup, ReportSync
+from meshswarm.store.topics.volume_groups import KeepSnapshot, MoveVolumeGroup, ReportSync
 from tests.support.standby_world import (
     A,
     B,

@@ -4,9 +4,9 @@ import pytest
 
 from meshswarm.features.standby.agent.mirrored.mirrors import roles_of
 from meshswarm.model.node_condition import ConditionKind
-from meshswarm.model.standby import CopyState, StandbyPolicy
+from meshswarm.model.volume_group import CopyState, StandbyPolicy
 from meshswarm.store.commands import RemoveService
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     AcceptLoss,
     MoveVolumeGroup,
     ReportFenced,

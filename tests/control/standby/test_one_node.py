@@ -9,7 +9,7 @@ from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.service import Dependency
-from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.reports.problems.codes import ADVICE, WARNING, Code
 from meshswarm.reports.problems.listing import problems_in
 from meshswarm.store.commands import RegisterNode, UpdateNode

@@ -10,10 +10,10 @@ from meshswarm.model.node import Availability
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.service import Condition, Dependency
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.store.commands import UpdateNode
-from meshswarm.store.topics.standby import MoveVolumeGroup
+from meshswarm.store.topics.volume_groups import MoveVolumeGroup
 from tests.control.rollouts.test_held_back import reserving
 from tests.control.standby.test_capacity import DRAIN
 from tests.control.standby.test_capacity_holds import (

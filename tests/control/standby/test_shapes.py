@@ -7,8 +7,8 @@ from meshswarm.errors import Conflict
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import Mode, ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import Change, StandbyPolicy
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_group import Change, StandbyPolicy
 from meshswarm.store.commands import PutStack, RemoveService
 from meshswarm.store.topics.volumes import ForgetVolumes
 from tests.support.standby_world import A, B, C, StandbyWorld, pooled, stateful

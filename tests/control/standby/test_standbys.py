@@ -2,7 +2,7 @@
 
 from meshswarm.control.standby.standbys import PATIENCE_MS
 from meshswarm.model.node import Availability, NodeRole
-from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.store.commands import UpdateNode
 from tests.support.standby_world import A, B, C, StandbyWorld, pooled, stateful
 

@@ -7,13 +7,13 @@ from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.model.alert import AlertKind
 from meshswarm.model.node import Availability
 from meshswarm.model.node_condition import ConditionKind
-from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.task import Reason, TaskState, TaskStatus
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.reports.problems.volume_groups import findings
 from meshswarm.store.commands import ReportTasks, TaskReport, UpdateNode
 from meshswarm.store.lookups.volume_groups import why_cannot_start
 from meshswarm.store.topics.nodes import AnnounceShutdown
-from meshswarm.store.topics.standby import MoveVolumeGroup, ReportFenced, ReportSync
+from meshswarm.store.topics.volume_groups import MoveVolumeGroup, ReportFenced, ReportSync
 from tests.support.standby_world import A, B, C, StandbyWorld, primary_report
 
 DRAIN = UpdateNode(node_id=A.id, availability=Availability.DRAIN)

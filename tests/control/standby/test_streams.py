@@ -14,8 +14,8 @@ from meshswarm.model.backup import PLAN, BackupPlan
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.node import Availability, NodeRole
 from meshswarm.model.node_condition import ConditionKind
-from meshswarm.model.standby import CopyState, StandbyPolicy
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume_group import CopyState, StandbyPolicy
 from meshswarm.model.wal import Archive
 from meshswarm.raft.types import ConfState
 from meshswarm.reports.problems.volume_groups import findings
@@ -23,7 +23,7 @@ from meshswarm.store.commands import RemoveService, UpdateNode
 from meshswarm.store.lookups.group_prospects import groups_keeping
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.topics.members import RemoveMember
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     AcceptLoss,
     DoubtStreams,
     KeepSnapshot,

@@ -10,10 +10,10 @@ from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.takeovers import OFFERS_MS, STALL_MS, patience_ms
 from meshswarm.model.node import Availability
 from meshswarm.model.node_condition import ConditionKind
-from meshswarm.model.standby import SHORT_LEASE_S, TakeoverKind
+from meshswarm.model.volume_group import SHORT_LEASE_S, TakeoverKind
 from meshswarm.store.commands import Command, RegisterNode, UpdateNode
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     AcceptLoss,
     KeepSnapshot,
     MoveVolumeGroup,

@@ -11,14 +11,14 @@ from meshswarm.control.standby.standbys import awaits_copies
 from meshswarm.errors import Conflict
 from meshswarm.model.node import Availability
 from meshswarm.model.node_condition import ConditionKind
-from meshswarm.model.standby import CopyState, PoolFacts, TakeoverKind
+from meshswarm.model.volume_group import CopyState, PoolFacts, TakeoverKind
 from meshswarm.reports.explain.group_words import lack_of
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.volume_groups import UPGRADE_MS, findings
 from meshswarm.store.commands import RemoveStack, UpdateNode
 from meshswarm.store.lookups.group_prospects import prospect_of_data
 from meshswarm.store.topics.nodes import AnnounceShutdown
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     AcceptLoss,
     BeginTakeover,
     ConvertVolumeGroup,

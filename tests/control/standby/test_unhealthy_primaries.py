@@ -6,8 +6,8 @@ from attrs import evolve
 from meshswarm.features.standby.decide import needs_takeover
 from meshswarm.formats.text_codes import DATA_GONE
 from meshswarm.model.node_condition import ConditionKind, NodeCondition, Symptoms
-from meshswarm.model.standby import CopyState, PoolFacts
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume_group import CopyState, PoolFacts
 from meshswarm.reports.explain.group_words import return_in_words
 from meshswarm.reports.feature_events import group_changes
 from meshswarm.reports.problems.volume_groups import findings
@@ -15,7 +15,7 @@ from meshswarm.reports.why import why
 from meshswarm.store.commands import RegisterNode, RemoveService
 from meshswarm.store.lookups.group_prospects import doubt_of_fence
 from meshswarm.store.topics.nodes import AnnounceRestart, AnnounceShutdown
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     MoveVolumeGroup,
     ReportFenced,
     ReportLastWrite,

@@ -5,10 +5,10 @@ from attrs import evolve
 
 from meshswarm.control.standby.candidates import WAY_OUT_MS
 from meshswarm.model.node import Availability
-from meshswarm.model.standby import PoolFacts, StandbyPolicy
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume_group import PoolFacts, StandbyPolicy
 from meshswarm.store.commands import UpdateNode
-from meshswarm.store.topics.standby import ReportStandby
+from meshswarm.store.topics.volume_groups import ReportStandby
 from tests.control.rollouts.test_held_back import reserving
 from tests.control.standby.test_capacity_holds import (
     EagerWorld,

@@ -21,12 +21,12 @@ from meshswarm.features.backup.decide.wal import DAY_MS
 from meshswarm.features.backup.restic import CACHE_DAYS
 from meshswarm.model.backup import Part, PartKind, backup_id
 from meshswarm.model.postgres import Goal
-from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.model.wal import Archive
 from meshswarm.store.handlers.backups import MAX_BACKUPS
 from meshswarm.store.lookups import backups
 from meshswarm.store.topics.backups import BeginBackup, EndBackup, ForgetBackups, RecordPart
-from meshswarm.store.topics.standby import ReportArchive
+from meshswarm.store.topics.volume_groups import ReportArchive
 from tests.features.backup import test_listings
 from tests.features.backup.test_decisions import World
 from tests.features.backup.test_restic import PART, stand_in

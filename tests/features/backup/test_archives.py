@@ -16,15 +16,15 @@ from meshswarm.features.standby.launch import folder_in
 from meshswarm.model.backup import EXCLUDE, RestorePhase
 from meshswarm.model.backup_messages import Repository, SaveOrder
 from meshswarm.model.postgres import Goal
-from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.model.volume_transfer import TransferPhase
 from meshswarm.model.wal import Archive
 from meshswarm.reports.problems.backups import of_backups
 from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups import archives, backups
 from meshswarm.store.topics import backups as commands
-from meshswarm.store.topics.standby import KeepSnapshot, RestoreSnapshot
+from meshswarm.store.topics.volume_groups import KeepSnapshot, RestoreSnapshot
 from meshswarm.store.topics.volumes import ClaimTransfer, ReportTransfer
 from tests.features.backup.test_decisions import DAY_MS, World
 from tests.features.backup.test_wal import BASE

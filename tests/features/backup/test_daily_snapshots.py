@@ -7,10 +7,10 @@ from attrs import evolve
 from meshswarm.control.standby.wanted import has_own_snapshots
 from meshswarm.features.backup.decide.orders import DAY_MS, TAKE_MS, daily_snapshots
 from meshswarm.features.backup.leader.keeper import BackupKeeper
-from meshswarm.model.standby import PoolFacts
+from meshswarm.model.volume_group import PoolFacts
 from meshswarm.store.commands import RemoveService
 from meshswarm.store.handlers.standby.volume_groups import MAX_KEPT
-from meshswarm.store.topics.standby import KeepSnapshot
+from meshswarm.store.topics.volume_groups import KeepSnapshot
 from tests.support.standby_world import A, B, StandbyWorld
 
 

@@ -9,7 +9,7 @@ from meshswarm.actions.backups.restoring import described, planned
 from meshswarm.features.backup.decide import orders
 from meshswarm.features.backup.decide.restores import plan_drills
 from meshswarm.features.backup.leader.backups import _Run
-from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.store.lookups import backups
 from meshswarm.store.topics import backups as commands
 from tests.features.backup.test_decisions import World

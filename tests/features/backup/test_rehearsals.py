@@ -16,12 +16,12 @@ from meshswarm.model.oom_scores import EXPENDABLE
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import Condition, Dependency, RuntimeKind
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.store.assignments import _assignment_of
 from meshswarm.store.command_access import check_command
 from meshswarm.store.topics.backups import BeginRestores, CloseRestore, MarkOpened
-from meshswarm.store.topics.standby import KeepSnapshot
+from meshswarm.store.topics.volume_groups import KeepSnapshot
 from tests.features.backup.test_copies import SHOP, of
 from tests.features.backup.test_decisions import World
 from tests.support.builders import node

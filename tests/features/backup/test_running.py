@@ -6,7 +6,7 @@ import pytest
 
 from meshswarm.actions.backups import running
 from meshswarm.errors import Conflict
-from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.store.lookups.backups import backup_under_way
 from meshswarm.store.topics.backups import BeginBackup, EndBackup
 from tests.features.backup.test_decisions import World

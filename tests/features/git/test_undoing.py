@@ -11,7 +11,7 @@ from meshswarm.model.rollout import FailureAction, RolloutReason, UpdatePolicy
 from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.stack_revision import RevisionNote
-from meshswarm.model.standby import KeptSnapshot
+from meshswarm.model.volume_group import KeptSnapshot
 from meshswarm.store import commands
 from meshswarm.store.lookups.stack_revisions import revision_before
 from meshswarm.store.topics.git import MendDrift

@@ -22,13 +22,13 @@ from meshswarm.features.standby.agent.pools.health import use_of
 from meshswarm.features.standby.agent.pools.interface import Contents
 from meshswarm.features.standby.agent.pools.live_volumes import PoolEngine
 from meshswarm.features.standby.agent.pools.retained_calls import RetainedCalls
-from meshswarm.model.standby import (
+from meshswarm.model.volume import ARCHIVE_ROOT, Mount, MountKind
+from meshswarm.model.volume_group import (
     RETAINED_PREFIX,
     Change,
     KeptSnapshot,
     VolumeGroup,
 )
-from meshswarm.model.volume import ARCHIVE_ROOT, Mount, MountKind
 from tests.support.btrfs_pools import GROUP, MIB, Host, device, sh
 from tests.support.dev import eventually
 from tests.support.docker_engine import IMAGE

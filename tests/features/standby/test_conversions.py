@@ -13,8 +13,8 @@ from meshswarm.features.standby.agent.old_pool import conversions, trees
 from meshswarm.features.standby.agent.old_pool.groups import leave_old_pool
 from meshswarm.features.standby.agent.pools.retained import retained_in
 from meshswarm.features.standby.mirror.frames import image_name
-from meshswarm.model.standby import Mirroring, Standby, VolumeGroup
-from meshswarm.store.topics.standby import KeepSnapshot
+from meshswarm.model.volume_group import Mirroring, Standby, VolumeGroup
+from meshswarm.store.topics.volume_groups import KeepSnapshot
 from tests.features.standby import test_btrfs_pool
 from tests.support.btrfs_pools import GROUP, MIB, sh
 from tests.support.converting_node import ConvertingNode

@@ -9,7 +9,7 @@ from pathlib import Path
 from meshswarm.features.standby.agent.deputy import OverlayDatagrams
 from meshswarm.ids import NodeId
 from meshswarm.mesh.keys import KeyPair, generate
-from meshswarm.model.standby import GroupPeer, VolumeGroup
+from meshswarm.model.volume_group import GroupPeer, VolumeGroup
 from meshswarm.store.assignments import GroupAssignment
 from tests.support.patience import PATIENCE_S
 

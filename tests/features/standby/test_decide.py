@@ -5,7 +5,7 @@ from attrs import evolve
 
 from meshswarm.features.standby import decide
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import (
+from meshswarm.model.volume_group import (
     KeptSnapshot,
     Takeover,
     TakeoverKind,

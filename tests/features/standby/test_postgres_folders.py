@@ -21,7 +21,7 @@ from meshswarm.features.standby.agent.streams.copies import StreamCopies
 from meshswarm.features.standby.agent.streams.servers import copy_name
 from meshswarm.model.postgres import Server, Source
 from meshswarm.model.registry import NeededImage
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.model.wal import Stream
 from tests.support.managers import until
 

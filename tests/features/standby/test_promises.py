@@ -8,7 +8,7 @@ from attrs import evolve
 
 from meshswarm.features.standby.agent.promises import BINDING_MS, LEASE_MS, Promises
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import Standby, Takeover, TakeoverKind, VolumeGroup
+from meshswarm.model.volume_group import Standby, Takeover, TakeoverKind, VolumeGroup
 
 A, B, C = map(NodeId, "abc")
 ROW = VolumeGroup(

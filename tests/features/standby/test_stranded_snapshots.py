@@ -11,13 +11,13 @@ from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.old_pool.groups import OldCopies
 from meshswarm.features.standby.agent.pools.interface import Contents
 from meshswarm.model.backup import RestorePhase
-from meshswarm.model.standby import StandbyPolicy
-from meshswarm.model.standby_messages import RetainedData
+from meshswarm.model.volume_group import StandbyPolicy
+from meshswarm.model.volume_group_messages import RetainedData
 from meshswarm.model.volume_transfer import TransferPhase
 from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.topics.backups import AdvanceRestore
-from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
+from meshswarm.store.topics.volume_groups import DropSnapshot, KeepSnapshot
 from meshswarm.store.topics.volumes import ClaimTransfer, ReportTransfer
 from tests.features.backup.test_decisions import World
 from tests.support.standby_world import A, B, C, StandbyWorld, primary_report, stateful

@@ -3,8 +3,8 @@
 from attrs import evolve
 
 from meshswarm.model.node import NodeRole
-from meshswarm.model.standby import StandbyPolicy
-from meshswarm.model.standby_messages import CopyStatus
+from meshswarm.model.volume_group import StandbyPolicy
+from meshswarm.model.volume_group_messages import CopyStatus
 from meshswarm.reports.explain.group_words import copies_in_lines, if_silent
 from meshswarm.reports.problems.codes import NOTE, WARNING, Code
 from meshswarm.reports.problems.group_copies import CATCH_UP_MS, LONG_CATCH_UP_MS

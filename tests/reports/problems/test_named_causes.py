@@ -7,8 +7,8 @@ from meshswarm.features.alerts.decide.firing import troubles
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.node_condition import ConditionKind, NodeCondition
 from meshswarm.model.resources import Resources
-from meshswarm.model.standby import PoolFacts
 from meshswarm.model.task import TaskState
+from meshswarm.model.volume_group import PoolFacts
 from meshswarm.reports.event_history import changes, past
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.listing import problems_in

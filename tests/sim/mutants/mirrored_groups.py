@@ -7,7 +7,7 @@ from meshswarm.features.standby.agent.mirrored import copies, primaries
 from meshswarm.features.standby.agent.mirrored.primaries import MirrorPrimaries
 from meshswarm.features.standby.mirror import frames
 from meshswarm.features.standby.mirror.standby import StandbySide
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.handlers.standby import takeovers
 from tools.sim.mirrored.journal import SECTOR_BYTES
 from tools.sim.mirrored.pool import SimMirrors

@@ -11,7 +11,7 @@ from meshswarm.control.standby import takeovers
 from meshswarm.features.standby.agent.keeper import GroupKeeper
 from meshswarm.features.standby.agent.promises import Promises, Question
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.reports.problems import listing, services
 from tools.sim.standby.hosts import SimFence
 

@@ -5,7 +5,7 @@ from attrs import evolve
 from meshswarm.features.standby import synchrony
 from meshswarm.features.standby.agent.streams.copies import StreamCopies
 from meshswarm.features.standby.synchrony import Name, Waiting, link_name
-from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.volume_group import StandbyPolicy
 from tools.sim.postgres.servers import VOLUME, Postgres, SimFollower, SimPrimary
 
 

@@ -19,7 +19,7 @@ from meshswarm.cli.contexts.connection import connect
 from meshswarm.contexts.new_cluster import NewNode, write_cluster
 from meshswarm.errors import Unavailable
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import Copying, CopyState, Takeover, VolumeGroup
+from meshswarm.model.volume_group import Copying, CopyState, Takeover, VolumeGroup
 from meshswarm.store.view import View
 from tools.rig import postgres
 from tools.rig.debian import CannotRun

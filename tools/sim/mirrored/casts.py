@@ -3,10 +3,10 @@
 from attrs import evolve
 
 from meshswarm.control.standby.wanted import has_own_snapshots, volume_groups_with, wishes_in
-from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.store.commands import Command, RemoveService
 from meshswarm.store.lookups.volume_groups import failback_of, sorted_groups
-from meshswarm.store.topics.standby import DropSnapshot, ReturnVolumeGroup
+from meshswarm.store.topics.volume_groups import DropSnapshot, ReturnVolumeGroup
 from meshswarm.store.view import View
 from tools.sim.mirrored.world import MirroredWorld
 from tools.sim.standby.faults import Fault, StandbyFaults

@@ -11,14 +11,14 @@ from meshswarm.forecast.clock import EventLoop, Violation
 from meshswarm.forecast.hosts import Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.ids import TaskId
-from meshswarm.model.standby import (
+from meshswarm.model.volume_group import (
     Change,
     TakeoverKind,
     VolumeGroup,
     snapshot_name,
 )
 from meshswarm.store.commands import Command, PutService
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     ConvertVolumeGroup,
     KeepSnapshot,
     SetStandbys,

@@ -7,7 +7,7 @@ from meshswarm.features.standby.mirror.interface import IMAGE
 from meshswarm.forecast.clock import Violation
 from meshswarm.forecast.trace import Trace
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.standby import RETAINED_PREFIX, Switch, TakeoverKind, VolumeGroup
+from meshswarm.model.volume_group import RETAINED_PREFIX, Switch, TakeoverKind, VolumeGroup
 from meshswarm.store.lookups.mirrors import may_go_alone
 from meshswarm.store.view import Key, Table, View
 from tools.sim.mirror.disk import SimImage

@@ -15,8 +15,8 @@ from meshswarm.features.standby.mirror.frames import image_name, snapshots_in
 from meshswarm.features.standby.mirror.interface import IMAGE, NotPrimary, Roles
 from meshswarm.forecast.clock import EventLoop, settle
 from meshswarm.model.node_condition import ConditionKind, NodeCondition
-from meshswarm.model.standby import KeptSnapshot
-from meshswarm.model.standby_messages import RetainedData
+from meshswarm.model.volume_group import KeptSnapshot
+from meshswarm.model.volume_group_messages import RetainedData
 from tools.sim.mirror.disk import SimImage
 from tools.sim.mirrored.journal import IMAGE_BYTES
 from tools.sim.mirrored.process import LiveMount, MirroredHost, SimGroup

@@ -7,8 +7,8 @@ from attrs import evolve
 from meshswarm.features.standby.agent.promises import binding_of
 from meshswarm.ids import NodeId
 from meshswarm.model.service import TaskSpec
-from meshswarm.model.standby import CopyState, Standby, VolumeGroup, snapshot_name
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState, TaskStatus
+from meshswarm.model.volume_group import CopyState, Standby, VolumeGroup, snapshot_name
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase, VolumeTransfer
 from meshswarm.store.commands import Command, ReportTasks, TaskReport
 from meshswarm.store.lookups.mirrors import refuses_epoch
@@ -19,7 +19,7 @@ from meshswarm.store.lookups.volume_groups import (
     volume_group_of,
 )
 from meshswarm.store.lookups.volume_transfers import specs_moved_by, tasks_using, unfinished
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     GroupReport,
     ReportDropped,
     ReportMirror,

@@ -11,8 +11,8 @@ from meshswarm.model.network import Wire
 from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.model.resources import Resources
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import PoolFacts
 from meshswarm.model.task import Task, TaskState
+from meshswarm.model.volume_group import PoolFacts
 from meshswarm.store.apply import apply
 from meshswarm.store.commands import Batch, Command, RegisterNode, encode_command
 from meshswarm.store.log_entry import LogEntry

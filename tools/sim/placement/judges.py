@@ -6,8 +6,8 @@ from attrs import frozen
 
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, NodeState
-from meshswarm.model.standby import CopyState
 from meshswarm.model.task import Reason
+from meshswarm.model.volume_group import CopyState
 from meshswarm.reports.problems.volume_groups import findings
 from meshswarm.reports.why import why
 from meshswarm.store.lookups.volume_groups import sorted_groups

@@ -11,8 +11,8 @@ from attrs import evolve, frozen
 
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability
-from meshswarm.model.standby import TakeoverKind, VolumeGroup
 from meshswarm.model.task import Reason, Task
+from meshswarm.model.volume_group import TakeoverKind, VolumeGroup
 from tools.sim.placement.capacity import (
     Apps,
     Need,

@@ -23,8 +23,8 @@ from meshswarm.model.service import (
     ServiceSpec,
     TaskSpec,
 )
-from meshswarm.model.standby import StandbyPolicy
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_group import StandbyPolicy
 
 GIB = 1 << 30
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from meshswarm.forecast.clock import Violation
 from meshswarm.ids import TaskId
-from meshswarm.model.standby import Switch, VolumeGroup
+from meshswarm.model.volume_group import Switch, VolumeGroup
 from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.view import Key, View
 from tools.sim.postgres.servers import VOLUME

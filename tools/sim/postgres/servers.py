@@ -16,8 +16,8 @@ from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.postgres import Mark, Server, Source
 from meshswarm.model.registry import NeededImage
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Task
+from meshswarm.model.volume_group import VolumeGroup
 from tools.sim.standby.hosts import StandbyHost
 from tools.sim.standby.storage import Data, History, Live, SimPool
 

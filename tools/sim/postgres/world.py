@@ -11,7 +11,7 @@ from meshswarm.forecast.hosts import Host, Shape
 from meshswarm.forecast.trace import Listener
 from meshswarm.ids import NodeId
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import StandbyPolicy
+from meshswarm.model.volume_group import StandbyPolicy
 from tools.sim.mirrored.journal import Journal
 from tools.sim.mirrored.pool import SimMirrors
 from tools.sim.mirrored.process import MirroredHost, Overlay

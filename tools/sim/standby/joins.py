@@ -10,7 +10,7 @@ from meshswarm.model.service import Dependency, ServiceSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import Command, PutService, RestartService
 from meshswarm.store.lookups.volume_groups import groups_by_volume, sorted_groups
-from meshswarm.store.topics.standby import DropSnapshot
+from meshswarm.store.topics.volume_groups import DropSnapshot
 from meshswarm.store.view import View
 from tools.sim.mirrored.casts import MirrorFaults
 from tools.sim.mirrored.world import MirroredWorld

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from meshswarm.forecast.clock import Violation
 from meshswarm.forecast.trace import Trace
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.standby import CopyState, Switch, VolumeGroup
+from meshswarm.model.volume_group import CopyState, Switch, VolumeGroup
 from meshswarm.store.lookups.volume_groups import groups_by_volume, sorted_groups
 from meshswarm.store.view import Key, Table, View
 from tools.sim.checkers.control import ControlChecker

@@ -1,6 +1,6 @@
 """Lose a primary soon after its epoch has begun, while other hosts still have earlier data."""
 
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups.volume_groups import sorted_groups
 from tools.sim.mirrored.casts import MirrorFaults, MirrorUser
 from tools.sim.mirrored.world import MirroredWorld

@@ -8,8 +8,8 @@ from attrs import Factory, define
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.features.standby.agent.pools.interface import Contents
 from meshswarm.forecast.clock import EventLoop
-from meshswarm.model.standby import RETAINED_PREFIX, PoolFacts
-from meshswarm.model.standby_messages import RetainedData
+from meshswarm.model.volume_group import RETAINED_PREFIX, PoolFacts
+from meshswarm.model.volume_group_messages import RetainedData
 
 History = tuple[int, ...]
 """The writes to a volume, each as the true time at which it was made."""

@@ -9,11 +9,11 @@ from meshswarm.errors import Unavailable
 from meshswarm.forecast.clock import EventLoop
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.service import ServiceSpec, TaskSpec
-from meshswarm.model.standby import StandbyPolicy, VolumeGroup
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_group import StandbyPolicy, VolumeGroup
 from meshswarm.store.commands import Command, PutService, RestartService, UpdateNode
 from meshswarm.store.lookups.volume_groups import sorted_groups
-from meshswarm.store.topics import standby as commands
+from meshswarm.store.topics import volume_groups as commands
 from meshswarm.store.view import View
 from tools.sim.standby.world import StandbyWorld
 

@@ -22,7 +22,7 @@ from meshswarm.api.dashboard.models.words import Stress, as_sentence, counted, h
 from meshswarm.formats.wording import size
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import Backup, Restore
-from meshswarm.model.standby import CopyState, Switch, VolumeGroup
+from meshswarm.model.volume_group import CopyState, Switch, VolumeGroup
 from meshswarm.reports.explain.group_words import lost_ms_of, switched
 from meshswarm.reports.wording import Tone
 from meshswarm.store.lookups import backups

@@ -44,8 +44,8 @@ from meshswarm.formats.wording import size
 from meshswarm.model.autoscale import Autoscale
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Mode, Service, ServiceSpec
-from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.task import Health, Reason, Task, TaskState
+from meshswarm.model.volume_group_messages import Statuses
 from meshswarm.network.traffic_report import virtual_addresses
 from meshswarm.reports.event_history import Event
 from meshswarm.reports.explain.group_words import copies_in_lines

@@ -8,8 +8,8 @@ from attrs import Factory, frozen
 from meshswarm.answers import Answer, NodeStats
 from meshswarm.formats.wording import size, span
 from meshswarm.ids import NodeId, ServiceId, TaskId
-from meshswarm.model.standby_messages import Statuses
 from meshswarm.model.vitals import STEP_MS, Point, Requests
+from meshswarm.model.volume_group_messages import Statuses
 from meshswarm.reports.tasks import busy_cores, task_cores
 from meshswarm.reports.wording import instant
 from meshswarm.store.view import View

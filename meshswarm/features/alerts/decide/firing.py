@@ -14,8 +14,8 @@ from meshswarm.model.job import RunPhase
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import Service
 from meshswarm.model.stack_revision import RevisionOutcome
-from meshswarm.model.standby import CopyState
 from meshswarm.model.task import DesiredState, Task
+from meshswarm.model.volume_group import CopyState
 from meshswarm.reports.explain.slots import needs_nothing
 from meshswarm.reports.problems import listing
 from meshswarm.reports.problems.codes import Code

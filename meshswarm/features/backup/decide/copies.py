@@ -12,9 +12,9 @@ from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.backup import REPLACED_DAYS, Backup, Origin, OriginKind, Part, PartKind
 from meshswarm.model.backup_messages import Replaced
 from meshswarm.model.postgres import Goal, Recovery
-from meshswarm.model.standby import KeptSnapshot, TakeoverKind, VolumeGroup
-from meshswarm.model.standby_messages import RetainedData
 from meshswarm.model.volume_backup import KeptBackup, name_parts
+from meshswarm.model.volume_group import KeptSnapshot, TakeoverKind, VolumeGroup
+from meshswarm.model.volume_group_messages import RetainedData
 from meshswarm.store.lookups.backups import (
     Data,
     data_in,

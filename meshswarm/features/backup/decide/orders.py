@@ -13,10 +13,10 @@ from meshswarm.model.databases import POSTGRES, database_of
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.node import NodeRole, NodeState
 from meshswarm.model.service import Mode, RuntimeKind
-from meshswarm.model.standby import KeptSnapshot, VolumeGroup
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_backup import TIMEOUT_S
+from meshswarm.model.volume_group import KeptSnapshot, VolumeGroup
 from meshswarm.model.wal import Archive
 from meshswarm.store.lookups.archives import archived
 from meshswarm.store.lookups.backups import (
@@ -37,7 +37,7 @@ from meshswarm.store.lookups.volume_transfers import (
     title_of,
     transfer_using,
 )
-from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
+from meshswarm.store.topics.volume_groups import DropSnapshot, KeepSnapshot
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 

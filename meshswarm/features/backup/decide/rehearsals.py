@@ -29,13 +29,13 @@ from meshswarm.model.host_data import is_of_host, is_path, path_of
 from meshswarm.model.node import Node
 from meshswarm.model.postgres import Goal
 from meshswarm.model.service import Mode, RestartCondition, RestartPolicy, RuntimeKind, ServiceSpec
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_backup import VOLUME_NAME
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups.backups import Data, data_name, newest_with, part_for, plan_of
 from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of
-from meshswarm.store.topics.standby import DropSnapshot
+from meshswarm.store.topics.volume_groups import DropSnapshot
 from meshswarm.store.view import View
 
 MIGRATION_S = 1_800.0

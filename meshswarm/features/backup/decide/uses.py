@@ -25,9 +25,9 @@ from meshswarm.model.backup import Opening, OriginKind, Part, Restore, is_inner_
 from meshswarm.model.host_data import below, device_path, is_path, is_within
 from meshswarm.model.node import Availability, Node
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import VOLUME_NAME
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups.backups import Data, data_in, data_name, data_of, part_for, spec_named
 from meshswarm.store.lookups.group_prospects import check_restore
 from meshswarm.store.lookups.owners import Owners

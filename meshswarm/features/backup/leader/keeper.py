@@ -20,7 +20,7 @@ from meshswarm.store.lookups.archives import abandoned, archived
 from meshswarm.store.lookups.backups import backup_under_way, plan_of, restores_under_way
 from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.topics.backups import BeginBackup, BeginRestores, CloseRestore
-from meshswarm.store.topics.standby import DropSnapshot, KeepSnapshot
+from meshswarm.store.topics.volume_groups import DropSnapshot, KeepSnapshot
 from meshswarm.store.view import Table, View
 
 log = logging.getLogger("meshswarm.backups")

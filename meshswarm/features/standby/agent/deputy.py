@@ -32,7 +32,7 @@ from meshswarm.formats.linux_calls import memfd_create
 from meshswarm.ids import NodeId, node_id_of
 from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.model.network import STANDBY_PORT
-from meshswarm.model.standby import GroupPeer, VolumeGroup
+from meshswarm.model.volume_group import GroupPeer, VolumeGroup
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import GroupAssignment
 

@@ -16,7 +16,7 @@ from attrs import evolve
 from meshswarm.agent.agent import Agent
 from meshswarm.agent.part_restarts import keep_up
 from meshswarm.agent.runtimes.interface import RuntimeFailure
-from meshswarm.agent.volumes.standby import CheckStart
+from meshswarm.agent.volumes.group_gate import CheckStart
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.deputy import Charge
@@ -41,11 +41,11 @@ from meshswarm.model.node_condition import ConditionKind, NodeCondition
 from meshswarm.model.postgres import FOLLOW
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import LEASE_S, Copying, VolumeGroup
-from meshswarm.model.standby_messages import STATUS, CopyStatus
+from meshswarm.model.volume_group import LEASE_S, Copying, VolumeGroup
+from meshswarm.model.volume_group_messages import STATUS, CopyStatus
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.assignments import GroupAssignment
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     GroupReport,
     ReportDropped,
     ReportFenced,

@@ -17,7 +17,7 @@ from meshswarm.control.nodes.lost_tasks import CLOCKS_APART
 from meshswarm.control.standby.takeovers import KERNEL_SLACK_MS
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import LEASE_S, VolumeGroup
+from meshswarm.model.volume_group import LEASE_S, VolumeGroup
 
 log = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from meshswarm.agent.saved.state_file import ContactFile
 from meshswarm.formats import codec
 from meshswarm.formats.durable_file import replace_file, sync_folder
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 
 log = logging.getLogger(__name__)
 

@@ -3,14 +3,14 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-from meshswarm.agent.volumes.standby import CheckStart
+from meshswarm.agent.volumes.group_gate import CheckStart
 from meshswarm.errors import Unavailable
 from meshswarm.ids import NodeId
 from meshswarm.model.service import TaskSpec
-from meshswarm.model.standby import CopyState
+from meshswarm.model.volume_group import CopyState
 from meshswarm.store.assignments import GroupAssignment
 from meshswarm.store.handlers.standby.volume_groups import MAX_MESSAGE
-from meshswarm.store.topics.standby import ReportStandby, ReportStartCheck
+from meshswarm.store.topics.volume_groups import ReportStandby, ReportStartCheck
 
 CHECK_AGAIN_S = 60
 """The time between two checks of unchanged services."""

@@ -20,8 +20,8 @@ from meshswarm.features.standby.agent.pools.retained_calls import RetainedCalls,
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import PoolFacts
 from meshswarm.model.task import Reason
+from meshswarm.model.volume_group import PoolFacts
 from meshswarm.store.assignments import Assignment
 from meshswarm.store.lookups.volumes import name_for, slot_of
 

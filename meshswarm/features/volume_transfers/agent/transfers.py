@@ -13,7 +13,7 @@ from itertools import count
 from attrs import evolve
 
 from meshswarm.agent.volumes.data import VolumeData
-from meshswarm.agent.volumes.standby import CheckStart
+from meshswarm.agent.volumes.group_gate import CheckStart
 from meshswarm.errors import Denied, MeshswarmError, Unavailable
 from meshswarm.features.volume_transfers.agent.steps import (
     Fetch,

@@ -7,13 +7,13 @@ runs during a takeover, so the mirror then has every write.
 from attrs import evolve
 
 from meshswarm.errors import Conflict
-from meshswarm.model.standby import Conversion, Mirroring, TakeoverKind, VolumeGroup
+from meshswarm.model.volume_group import Conversion, Mirroring, TakeoverKind, VolumeGroup
 from meshswarm.store.handlers.standby.volume_groups import MAX_MESSAGE, put_group, revised
 from meshswarm.store.lookups.mirrors import can_mirror
 from meshswarm.store.lookups.volume_groups import find_volume_group
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.outcome import Effects
-from meshswarm.store.topics.standby import ConvertVolumeGroup, ReportConversion
+from meshswarm.store.topics.volume_groups import ConvertVolumeGroup, ReportConversion
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.view import View
 

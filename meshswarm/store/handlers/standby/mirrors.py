@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from attrs import evolve
 
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import (
+from meshswarm.model.volume_group import (
     CopyState,
     Mirroring,
     Offer,

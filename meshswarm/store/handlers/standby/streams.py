@@ -8,8 +8,8 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict
 from meshswarm.model.network import TASKS, free_address
-from meshswarm.model.standby import Copying, CopyState, KeptSnapshot, VolumeGroup
 from meshswarm.model.task import Health, TaskState
+from meshswarm.model.volume_group import Copying, CopyState, KeptSnapshot, VolumeGroup
 from meshswarm.model.wal import Archive
 from meshswarm.store.handlers.standby.mirrors import doubted
 from meshswarm.store.handlers.standby.volume_groups import (
@@ -25,7 +25,7 @@ from meshswarm.store.lookups.volume_groups import (
     standby_addresses,
 )
 from meshswarm.store.outcome import Effects
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     DoubtStreams,
     GuideStream,
     ReportArchive,

@@ -12,7 +12,7 @@ from meshswarm.errors import Conflict, NotFound
 from meshswarm.formats.text_codes import FAILBACK
 from meshswarm.ids import NodeId
 from meshswarm.model.node import NodeState
-from meshswarm.model.standby import (
+from meshswarm.model.volume_group import (
     LEASE_S,
     MAX_HISTORY,
     RETAINED_PREFIX,
@@ -45,7 +45,7 @@ from meshswarm.store.lookups.mirrors import refuses_epoch
 from meshswarm.store.lookups.volume_groups import copied_ms, failback_of, find_volume_group
 from meshswarm.store.lookups.volume_transfers import is_being_restored, name_of, tasks_using
 from meshswarm.store.outcome import Effects
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     AcceptLoss,
     BeginTakeover,
     CancelTakeover,

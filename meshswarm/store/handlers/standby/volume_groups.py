@@ -10,7 +10,7 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import (
+from meshswarm.model.volume_group import (
     KEPT_PREFIX,
     Change,
     CopyState,
@@ -33,7 +33,7 @@ from meshswarm.store.lookups.volume_groups import (
 )
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.outcome import Effects
-from meshswarm.store.topics.standby import (
+from meshswarm.store.topics.volume_groups import (
     DropSnapshot,
     KeepSnapshot,
     ReportDropped,

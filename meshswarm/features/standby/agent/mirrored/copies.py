@@ -14,10 +14,10 @@ from meshswarm.features.standby.agent.pools.set_up import AHEAD
 from meshswarm.features.standby.agent.promises import Promises
 from meshswarm.features.standby.mirror.interface import MirrorStatus
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import CopyState, TakeoverKind, VolumeGroup, snapshot_name
-from meshswarm.model.standby_messages import CopyStatus
+from meshswarm.model.volume_group import CopyState, TakeoverKind, VolumeGroup, snapshot_name
+from meshswarm.model.volume_group_messages import CopyStatus
 from meshswarm.store.lookups.mirrors import refuses_epoch
-from meshswarm.store.topics.standby import ReportStandby
+from meshswarm.store.topics.volume_groups import ReportStandby
 
 UNLINKED_MS = 45_000
 """After this time without a link, a copy is stuck. A primary pauses for up to 30 s on purpose."""

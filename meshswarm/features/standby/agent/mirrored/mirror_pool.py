@@ -50,8 +50,8 @@ from meshswarm.mesh.keys import KeyPair, raw
 from meshswarm.model.disk_use import LIVE_DATA, OLD_DATA, SNAPSHOTS
 from meshswarm.model.network import STANDBY_PORT
 from meshswarm.model.node_condition import NodeCondition
-from meshswarm.model.standby import KeptSnapshot, PoolFacts
-from meshswarm.model.standby_messages import RetainedData
+from meshswarm.model.volume_group import KeptSnapshot, PoolFacts
+from meshswarm.model.volume_group_messages import RetainedData
 from meshswarm.store.assignments import GroupAssignment
 
 log = logging.getLogger(__name__)

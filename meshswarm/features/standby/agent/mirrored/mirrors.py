@@ -6,8 +6,8 @@ from typing import Protocol
 from meshswarm.features.standby.agent.mirror.messages import GroupReport
 from meshswarm.features.standby.agent.pools.interface import Volumes
 from meshswarm.features.standby.mirror.interface import Roles
-from meshswarm.model.standby import KeptSnapshot, VolumeGroup
-from meshswarm.model.standby_messages import RetainedData
+from meshswarm.model.volume_group import KeptSnapshot, VolumeGroup
+from meshswarm.model.volume_group_messages import RetainedData
 from meshswarm.store.lookups.mirrors import may_go_alone, refuses_epoch
 
 

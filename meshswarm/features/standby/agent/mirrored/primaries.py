@@ -18,17 +18,17 @@ from meshswarm.features.standby.agent.mirrored.mirrors import Mirrors, retain_st
 from meshswarm.features.standby.agent.pools.set_up import AHEAD, data_gone, place_volumes
 from meshswarm.features.standby.mirror.interface import MirrorStatus
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import (
+from meshswarm.model.volume_group import (
     RETAINED_PREFIX,
     Takeover,
     TakeoverKind,
     VolumeGroup,
     snapshot_name,
 )
-from meshswarm.model.standby_messages import RetainedData
+from meshswarm.model.volume_group_messages import RetainedData
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.lookups.mirrors import refuses_epoch
-from meshswarm.store.topics.standby import ReportMirror, ReportPrimary
+from meshswarm.store.topics.volume_groups import ReportMirror, ReportPrimary
 
 log = logging.getLogger(__name__)
 

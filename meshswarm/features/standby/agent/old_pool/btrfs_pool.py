@@ -29,8 +29,8 @@ from meshswarm.features.standby.agent.pools.live_volumes import (
 )
 from meshswarm.features.standby.agent.pools.retained import id_of_snapshot, publish, retained_of
 from meshswarm.formats.wording import size
-from meshswarm.model.standby import RETAINED_PREFIX, PoolFacts
-from meshswarm.model.standby_messages import RetainedData
+from meshswarm.model.volume_group import RETAINED_PREFIX, PoolFacts
+from meshswarm.model.volume_group_messages import RetainedData
 
 log = logging.getLogger(__name__)
 

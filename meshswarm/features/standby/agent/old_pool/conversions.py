@@ -18,8 +18,8 @@ from meshswarm.features.standby.agent.pools.set_up import data_gone
 from meshswarm.features.standby.mirror.interface import Roles
 from meshswarm.formats.wording import span
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import Conversion, TakeoverKind, VolumeGroup
-from meshswarm.store.topics.standby import ReportConversion
+from meshswarm.model.volume_group import Conversion, TakeoverKind, VolumeGroup
+from meshswarm.store.topics.volume_groups import ReportConversion
 
 log = logging.getLogger(__name__)
 

@@ -18,9 +18,9 @@ from meshswarm.features.standby.agent.old_pool.interface import OldPool
 from meshswarm.features.standby.agent.pools.set_up import AHEAD, set_up
 from meshswarm.features.standby.agent.promises import Promises
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import CopyState, TakeoverKind, VolumeGroup, order_of
-from meshswarm.model.standby_messages import CopyStatus
-from meshswarm.store.topics.standby import ReportPrimary, ReportStandby
+from meshswarm.model.volume_group import CopyState, TakeoverKind, VolumeGroup, order_of
+from meshswarm.model.volume_group_messages import CopyStatus
+from meshswarm.store.topics.volume_groups import ReportPrimary, ReportStandby
 
 log = logging.getLogger(__name__)
 

@@ -5,8 +5,8 @@ from typing import Protocol
 
 from attrs import frozen
 
-from meshswarm.model.standby import PoolFacts
-from meshswarm.model.standby_messages import RetainedData
+from meshswarm.model.volume_group import PoolFacts
+from meshswarm.model.volume_group_messages import RetainedData
 
 
 @frozen(kw_only=True)

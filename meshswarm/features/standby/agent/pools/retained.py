@@ -11,8 +11,8 @@ from pathlib import Path
 from attrs import evolve
 
 from meshswarm.features.standby.agent.pools import system
-from meshswarm.model.standby import KEPT_PREFIX
-from meshswarm.model.standby_messages import RetainedData
+from meshswarm.model.volume_group import KEPT_PREFIX
+from meshswarm.model.volume_group_messages import RetainedData
 
 MOST_FILES = 100_000
 """Retained data with more files has no known size and no known last write."""

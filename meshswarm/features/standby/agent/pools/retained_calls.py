@@ -19,8 +19,8 @@ from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import serve_call
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.backup import Origin, OriginKind
-from meshswarm.model.standby import VolumeGroup
-from meshswarm.model.standby_messages import (
+from meshswarm.model.volume_group import VolumeGroup
+from meshswarm.model.volume_group_messages import (
     LIST_RETAINED,
     REMOVE_RETAINED,
     SNAPSHOT_SIZES,

@@ -4,7 +4,7 @@ from meshswarm.errors import Conflict
 from meshswarm.features.standby import decide
 from meshswarm.features.standby.agent.pools.interface import Contents, LivePool, Volumes
 from meshswarm.formats.text_codes import DATA_GONE
-from meshswarm.model.standby import (
+from meshswarm.model.volume_group import (
     RETAINED_PREFIX,
     Change,
     VolumeGroup,

@@ -28,8 +28,8 @@ from meshswarm.features.standby.agent.postgres.servers import PostgresServers
 from meshswarm.features.standby.agent.postgres.unstreamed import UnstreamedDatabase, without_kept
 from meshswarm.model.postgres import Goal, Recovery, Server
 from meshswarm.model.registry import NeededImage
-from meshswarm.model.standby import VolumeGroup
 from meshswarm.model.task import Reason
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.model.wal import ArchivedVolume
 
 log = logging.getLogger(__name__)

@@ -19,9 +19,9 @@ from meshswarm.features.standby.agent.postgres.primary import mark_of
 from meshswarm.features.standby.agent.postgres.psql import COMMITS, START_BASE, STOP_BASE, Psql
 from meshswarm.features.standby.agent.postgres.servers import PostgresServers
 from meshswarm.model.postgres import HELP, Mark, Server
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.model.wal import Archive
-from meshswarm.store.topics.standby import ReportArchive
+from meshswarm.store.topics.volume_groups import ReportArchive
 
 BATCH_BYTES = 256 << 20
 """How much WAL one snapshot has at most, unless a single segment is larger."""

@@ -32,7 +32,7 @@ from meshswarm.features.standby.synchrony import link_name, wal_to_keep
 from meshswarm.formats import codec
 from meshswarm.ids import NodeId, digest_id
 from meshswarm.model.postgres import HELP, Server, Source
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.model.wal import Archive
 from meshswarm.store.assignments import Assignment
 

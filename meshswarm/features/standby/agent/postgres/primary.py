@@ -55,7 +55,7 @@ from meshswarm.formats.wording import plain_line
 from meshswarm.ids import digest_id
 from meshswarm.model.postgres import Mark, Server, Source
 from meshswarm.model.registry import images_needed
-from meshswarm.model.standby import VolumeGroup
+from meshswarm.model.volume_group import VolumeGroup
 
 MOUNTED = "/etc/meshswarm-postgres"
 """Where a task has the node's settings."""

@@ -30,15 +30,15 @@ from meshswarm.mesh.node_links import serve_call
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.postgres import EXAMINE, Examination
 from meshswarm.model.service import RuntimeKind
-from meshswarm.model.standby import (
+from meshswarm.model.task import Reason
+from meshswarm.model.volume_group import (
     KEPT_PREFIX,
     RETAINED_PREFIX,
     PoolFacts,
     TakeoverKind,
     VolumeGroup,
 )
-from meshswarm.model.standby_messages import RetainedData
-from meshswarm.model.task import Reason
+from meshswarm.model.volume_group_messages import RetainedData
 from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)

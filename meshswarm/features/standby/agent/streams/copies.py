@@ -20,9 +20,9 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.node_links import NodeLink
 from meshswarm.model.postgres import FOLLOW, Ask, Source
-from meshswarm.model.standby import CopyState, TakeoverKind, VolumeGroup
-from meshswarm.model.standby_messages import CopyStatus
-from meshswarm.store.topics.standby import ReportStandby
+from meshswarm.model.volume_group import CopyState, TakeoverKind, VolumeGroup
+from meshswarm.model.volume_group_messages import CopyStatus
+from meshswarm.store.topics.volume_groups import ReportStandby
 
 log = logging.getLogger(__name__)
 

@@ -15,8 +15,13 @@ from meshswarm.formats import codec
 from meshswarm.ids import NodeId
 from meshswarm.mesh.requests import Reply, Request
 from meshswarm.model.postgres import HELP, Ask
-from meshswarm.model.standby import TakeoverKind, VolumeGroup
-from meshswarm.store.topics.standby import GroupReport, ReportPrimary, ReportServer, ReportSync
+from meshswarm.model.volume_group import TakeoverKind, VolumeGroup
+from meshswarm.store.topics.volume_groups import (
+    GroupReport,
+    ReportPrimary,
+    ReportServer,
+    ReportSync,
+)
 
 log = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from typing import Protocol
 from meshswarm.features.standby.agent.pools.interface import LivePool
 from meshswarm.features.standby.synchrony import Sight, Waiting
 from meshswarm.model.postgres import Mark, Source
-from meshswarm.model.standby import VolumeGroup, snapshot_name
+from meshswarm.model.volume_group import VolumeGroup, snapshot_name
 
 
 def copy_name(row: VolumeGroup) -> str:

@@ -6,7 +6,7 @@ from attrs import Factory, frozen
 
 from meshswarm.formats.codec import stored_as
 from meshswarm.ids import NodeId
-from meshswarm.model.standby import Change, CopyState, StandbyPolicy, Switch, TakeoverKind
+from meshswarm.model.volume_group import Change, CopyState, StandbyPolicy, Switch, TakeoverKind
 from meshswarm.model.wal import Archive
 
 # --- users --------------------------------------------------------------------------------------

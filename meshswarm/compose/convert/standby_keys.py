@@ -6,7 +6,7 @@ from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.notation import Rows, yes
 from meshswarm.compose.attributes.value_types import duration, flag, whole
 from meshswarm.compose.diagnostics import Unfit
-from meshswarm.model.standby import MAX_COPIES, StandbyPolicy
+from meshswarm.model.volume_group import MAX_COPIES, StandbyPolicy
 
 POSTGRES = "postgres"
 
