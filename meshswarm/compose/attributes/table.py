@@ -46,7 +46,7 @@ from meshswarm.compose.convert import (
     networks,
     placements,
     ports,
-    standby,
+    standby_keys,
     volume_backups,
 )
 from meshswarm.compose.diagnostics import NotRunnable
@@ -82,7 +82,7 @@ _TOP: _Rows = (
     *_refused("models", "models are not run here; run one as a service"),
     _yes("x-meshswarm", section, "Settings of the stack that Compose does not have"),
     *OWN_STACK,
-    standby.OF_STACK,
+    standby_keys.OF_STACK,
 )
 
 _SERVICE: _Rows = (

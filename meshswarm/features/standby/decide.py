@@ -15,7 +15,7 @@ def newest_copy(row: VolumeGroup, snapshots: Collection[str]) -> str:
 def superfluous(row: VolumeGroup, snapshots: Set[str]) -> list[str]:
     """Return the snapshots of the old pool that a node can delete.
 
-    It keeps its newest one, from which release 0.6 would number the next after a way back.
+    It keeps its newest one. After a downgrade, release 0.6 numbers its next snapshot from that.
     """
     kept = {snapshot.name for snapshot in row.kept}
     kept.add(row.base if row.started_epoch < row.epoch else "")
