@@ -210,7 +210,7 @@ _SERVICE: _Rows = (
         "wait (default): wait for the node; empty: start elsewhere with empty volumes",
     ),
     *_under(
-        "x-meshswarm", *standby.ATTRIBUTES, *host_labels.ATTRIBUTES, *volume_backups.ATTRIBUTES
+        "x-meshswarm", *standby_keys.ATTRIBUTES, *host_labels.ATTRIBUTES, *volume_backups.ATTRIBUTES
     ),
     _yes("x-meshswarm.placement", section, "How a node is chosen from those that fit"),
     *_under(
