@@ -22,6 +22,7 @@ from meshswarm.model.volume import HeldVolumes, Mount, MountKind
 from meshswarm.model.volume_group import (
     CopyState,
     KeptSnapshot,
+    Mirroring,
     Standby,
     Switch,
     TakeoverKind,
@@ -104,6 +105,7 @@ def _protect(home: Sketch, primary: str) -> None:
         started_epoch=1,
         standbys=(Standby(node_id="id-attic", state=CopyState.WHOLE),),
         kept=(kept,),
+        mirror=Mirroring(synchronous=("id-attic",)),
     )
     place = "s3:s3.example.org/shop"
     home.rows["plan"] = BackupPlan(

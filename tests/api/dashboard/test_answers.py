@@ -22,7 +22,7 @@ from meshswarm.model.network import Protocol, about_closed_port
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.vitals import Point, Requests
 from meshswarm.model.volume import HeldVolumes
-from meshswarm.model.volume_group import CopyState, Standby
+from meshswarm.model.volume_group import Mirroring, Standby
 from meshswarm.reports.verdict import Caveat, Gap, Survival
 from meshswarm.store.topics.backups import BeginRestores
 from tests.support.builders import NOW_MS
@@ -224,13 +224,12 @@ def test_safe_data_names_its_last_backup_and_drill():
         ("plan", {"is_held": True}, RISK, "on hold"),
         ("plan", {"schedule": ""}, NOT_YET, "no schedule"),
         ("plan", {"since_ms": NOW_MS}, NOT_YET, "No backup has been made since"),
-        ("set", {"standbys": ()}, RISK, "shop_data has no standby"),
-        ("set", {"standbys": (Standby(node_id="id-attic"),)}, RISK, "cannot take over yet"),
+        ("set", {"standbys": (), "mirror": Mirroring()}, RISK, "has the newest writes"),
         (
             "set",
-            {"standbys": (Standby(node_id="id-attic", state=CopyState.BEHIND),)},
+            {"standbys": (Standby(node_id="id-attic"),), "mirror": Mirroring()},
             RISK,
-            "behind",
+            "is catching up",
         ),
     ],
 )
