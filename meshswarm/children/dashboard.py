@@ -229,9 +229,7 @@ def outcome(found: Forecast, rows: Collection[SlotRow]) -> dict[str, object]:
         "away": {forecast.name: forecast.longest_outage_ms for forecast in away},
         "short": sorted(short),
         "standby": [
-            (forecast.name, text)
-            for forecast in found.services
-            for text in forecast.simulated_groups
+            (forecast.name, text) for forecast in found.services for text in forecast.standby
         ][:MAX_ROWS],
         "rows": plain(sorted(rows, key=badness)[:MAX_ROWS]),
         "more_rows": max(0, len(rows) - MAX_ROWS),

@@ -270,7 +270,7 @@ def what_stays_down(found: Forecast) -> Iterator[str]:
             f"{forecast.too_few_reason}"
         )
     for forecast in found.services:
-        for sentence in (*forecast.simulated_groups, *forecast.summary):
+        for sentence in (*forecast.standby, *forecast.summary):
             yield f"{forecast.name}: {sentence}"
         for _, alike in groupby(forecast.down, key=lambda down: evolve(down, slot="")):
             first, *others = alike

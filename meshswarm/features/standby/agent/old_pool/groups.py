@@ -98,7 +98,7 @@ class OldCopies:
         )
         if row.takeover and snapshot and known.offer is None and self._is_fenced(row):
             return evolve(report, takeover=row.takeover.number, snapshot=snapshot)
-        return None if (known.state, known.obstacle) == (state, NOT_COPIED) else report
+        return None if known.state is state and known.obstacle else report
 
     def _is_fenced(self, row: VolumeGroup) -> bool:
         """Return whether the primary is lost, and can have no lease from this node."""

@@ -133,7 +133,8 @@ def copy(top: Entry, names: Changed) -> None:
         system.sync(watched)
         options = ["-aHAXXS", "--numeric-ids", "--modify-window=-1", "--from0", "--files-from=-"]
         options += ["--filter=-x btrfs.*", "--filter=-x system.*"]  # -A copies the ACLs
-        command = ["setpriv", "--pdeathsig", "KILL", "rsync", *options, top.source, top.target]
+        command = ["setpriv", "--pdeathsig", "KILL", "rsync", *options]
+        command += [str(top.source), str(top.target)]
         subprocess.run(command, input=b"\0".join(map(os.fsencode, names)), check=True)
         system.sync(watched)
 
