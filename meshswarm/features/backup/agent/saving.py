@@ -6,7 +6,7 @@ import re
 import shutil
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
 
 from attrs import evolve, frozen
@@ -22,6 +22,7 @@ from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.backup import Part, PartKind
 from meshswarm.model.backup_messages import SaveOrder
 from meshswarm.model.host_data import below, is_path, is_within
+from meshswarm.model.postgres import Recovery
 
 PASSES = 3
 """How often live files are read, until a pass sees no change. A pass sends only the difference."""
@@ -55,8 +56,11 @@ class Saver:
                 except MeshswarmError as error:
                     done[part.name] = _failed(part, error)
             archiver = self.archiver
-            around = archiver.around_snapshots(restic, order) if archiver else nullcontext({})
-            async with around as recoveries:
+            async with AsyncExitStack() as around:
+                recoveries: Mapping[str, Recovery] = {}
+                if archiver is not None:
+                    marks = archiver.around_snapshots(restic, order)
+                    recoveries = await around.enter_async_context(marks)
                 groups = {
                     group_id: await held.enter_async_context(self.snapshot_of(group_id))
                     for group_id in sorted(set(order.volume_groups.values()))
