@@ -120,6 +120,8 @@ class Cluster:
     databases: Sequence[Database]
     seconds: dict[str, str] = Factory(dict)
     """For each note in the streamed database, a second in which it was the last one."""
+    old_backup: str = ""
+    """The last backup of the old release. After the conversion, a further one begins by itself."""
 
     def old(self, *words: str) -> str:
         """Run a command of the old release."""
@@ -239,6 +241,7 @@ def old_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         made.note("archived")
         made.note("saved")
         made.old("backup", "run")
+        made.old_backup = made.backups()[0]
         made.note("last")
         yield made
 
@@ -337,7 +340,7 @@ def test_a_takeover_afterwards_loses_nothing(old_cluster, site) -> None:
 
 
 def test_backups_go_on_and_the_one_of_the_old_release_opens(old_cluster, site) -> None:
-    old = old_cluster.backups()[0]
+    old = old_cluster.old_backup
     old_cluster.note("new")
     site.meshswarm("backup", "run")
     new = old_cluster.backups()[0]
