@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 
+from attrs import evolve
+
 from meshswarm.formats.wording import listed, utc_time
 from meshswarm.model.backup import Part, Restore
 from meshswarm.store.lookups import backups
@@ -27,6 +29,12 @@ def moments(view: View, rows: Sequence[Restore], now_ms: int) -> list[str]:
     if others := _left_alone(view, rows):
         found["not restored, with all writes up to now"] = others
     return [f"{listed(names, most=MOST_NAMED)}: {moment}" for moment, names in found.items()]
+
+
+def oldest_ms(view: View, row: Restore) -> int:
+    """Return the time of the oldest data that the restore brings back; 0 if it is not known."""
+    is_replayed = all(part.recovery for part in row.parts)
+    return backups.time_of_copy(view, row if is_replayed else evolve(row, goal=None))
 
 
 def _moment(view: View, row: Restore, part: Part, now_ms: int) -> str:

@@ -13,7 +13,7 @@ import typer
 from attrs import evolve, frozen
 
 from meshswarm.actions.backups import copies, opening, restoring
-from meshswarm.actions.backups.moments import moments
+from meshswarm.actions.backups.moments import moments, oldest_ms
 from meshswarm.actions.checks.before import check_rights
 from meshswarm.actions.events import Tell
 from meshswarm.actions.services.names import volume_name
@@ -111,7 +111,7 @@ def _confirm(
     left = (x for x in choice.sources if is_in_use(view, x) and not slots.intersection(x.slots))
     if not choice.paths and (names := sorted({data.name for data in left} - taken)):
         say(f"not restored: {listed(names, most=10)}")
-    at_ms = min(time_of_copy(view, row) for row in rows)
+    at_ms = min(oldest_ms(view, row) for row in rows)
     if said := moments(view, rows, wall_clock.now_ms()):
         say("\n  ".join(("afterwards, the data is from these moments:", *said)))
     comment_on_choice(view, choice, rows)

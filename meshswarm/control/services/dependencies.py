@@ -17,9 +17,11 @@ from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.job import RunPhase
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Condition, Dependency, RestartCondition, Service
-from meshswarm.model.task import Health, Reason, TaskState
+from meshswarm.model.task import Health, Reason, Task, TaskState
+from meshswarm.model.volume_group import TakeoverKind
 from meshswarm.store.lookups.replacements import dependents_of
 from meshswarm.store.lookups.stopped import is_stopped
+from meshswarm.store.lookups.volume_groups import volume_group_of
 from meshswarm.store.view import View
 
 _WORDS = {
@@ -158,6 +160,7 @@ def _is_met(
     must_be_current |= rollout is not None and rollout.phase.is_active
     since_stop = takewhile(lambda task: task.ending is not Reason.STOPPED, reversed(slot.tasks))
     tasks = [task for task in since_stop if not must_be_current or task.revision == other.revision]
+    tasks = [task for task in tasks if not (task.is_live and _awaits_earlier_data(view, task))]
     match condition:
         case Condition.STARTED:
             return any(
@@ -169,6 +172,12 @@ def _is_met(
             return any(task.is_live and task.is_healthy for task in tasks)
         case Condition.COMPLETED:
             return any(task.status.state is TaskState.COMPLETE for task in tasks)
+
+
+def _awaits_earlier_data(view: View, task: Task) -> bool:
+    """Return whether the task runs only until its clients have stopped for a rollback of data."""
+    row = volume_group_of(view, task)
+    return bool(row and row.takeover and row.takeover.kind is TakeoverKind.RESTORE)
 
 
 def _is_failing(view: View, other: Service, slot: Slot) -> bool:

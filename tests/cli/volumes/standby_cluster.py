@@ -14,8 +14,8 @@ from meshswarm.features.compose_projects.messages import LOOK, Sight
 from meshswarm.formats import codec
 from meshswarm.ids import Index
 from meshswarm.mesh.requests import Chunk, Reply
-from meshswarm.model import standby_messages as messages
 from meshswarm.model import volume_backup
+from meshswarm.model import volume_group_messages as messages
 from meshswarm.model.backup_messages import LIST_REPLACED
 from meshswarm.model.disk_use import LIST_METHOD, REMOVE_METHOD
 from meshswarm.model.kept_logs import LIST_KEPT

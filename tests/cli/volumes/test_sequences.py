@@ -129,6 +129,20 @@ def test_data_rolls_back_after_a_release_has_added_a_volume(guarded):
     assert (epoch + 1, {"t_db": "n1"}) == (guarded.group.epoch, running(guarded))
 
 
+def test_a_rollback_with_data_runs_the_migration_after_the_database_is_back(cluster):
+    def release(version):
+        migration = CHAIN["m"].replace("image: m", f"image: 'm:{version}'")
+        app = f"{CHAIN['a']}, volumes: ['data:/data']"
+        assert 0 == cluster.deploy(z=DB, m=migration, a=app), cluster.err
+        cluster.settle()
+
+    release(1)
+    release(2)
+    cluster.started.clear()
+    assert 0 == cluster.run("stack rollback t --with-data --yes"), cluster.err
+    assert ["t_z", "t_m"] == [name for name, *_ in cluster.started if name != "t_a"]
+
+
 def test_a_volume_is_listed_once_after_its_service_is_renamed(cluster):
     assert 0 == cluster.deploy(db=PLAIN, web="image: web")
     assert 0 == cluster.deploy(store=PLAIN, web="image: web"), cluster.err

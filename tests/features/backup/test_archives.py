@@ -5,7 +5,7 @@ import os
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.backups.moments import moments
+from meshswarm.actions.backups.moments import moments, oldest_ms
 from meshswarm.actions.backups.restoring import planned
 from meshswarm.errors import Conflict
 from meshswarm.features.backup.decide import orders
@@ -233,6 +233,8 @@ def test_a_restore_says_which_moment_each_volume_of_the_stack_has(name, other):
 
     assert first.startswith("rows: all commits up to ")
     assert second.startswith(other)
+    (row,) = planned(world.view, name, until_ms=at_ms)
+    assert (name == "shop_db") == (at_ms == oldest_ms(world.view, row))
     assert [] == moments(world.view, planned(world.view, "shop_web", until_ms=at_ms), at_ms + 1)
 
 

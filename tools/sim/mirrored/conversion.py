@@ -138,7 +138,12 @@ class ConvertingUser(MirrorUser):
         """Propose a command that only the leader may send."""
         (leader,) = (process for process in self._world.managers() if process.leads)
         assert leader.manager is not None, "a leader is a manager"
-        proposal = leader.loop.start_task(leader.manager.proposals.propose(command))
+        proposals = leader.manager.proposals
+
+        async def propose() -> None:
+            await proposals.propose(command)
+
+        proposal = leader.loop.start_task(propose())
         await self._until(loop, lambda _: proposal.done())
         proposal.result()
 

@@ -43,6 +43,7 @@ from meshswarm.model.file import FileKind, KeptFile
 from meshswarm.model.registry import images_needed
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.task import Health, Task, TaskState
+from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.commands import (
     PutConfig,
     PutSecret,
@@ -72,6 +73,9 @@ done
 """
 """Waits through a recovery (code 1), but only 10 s for a server that may listen elsewhere."""
 
+LAST_WAL_S = 30.0
+"""How long a restore waits for the WAL of the data that it replaces, and retains anyway."""
+
 PLACING_S = 30.0
 """How long the trial of a rehearsal may wait for free capacity."""
 
@@ -100,6 +104,9 @@ async def _attempt(session: Session, row: Restore) -> None:
         if row.opening is not None:
             return
         is_done = row.is_drill or not row.names
+        for volume, database in () if is_done else archived(session.view).items():
+            if volume in row.names:  # the swap ends its line, so its last seconds are sent now
+                await wait_at_most(LAST_WAL_S, ship(session, database, is_forced=True))
         await _advance(session, row, RestorePhase.CLEANING if is_done else RestorePhase.SWAPPING)
     except TimeoutError:
         why = f"it took more than {seconds(LONGEST_S)}"
@@ -118,8 +125,8 @@ async def _prepare(session: Session, row: Restore) -> None:
         async with session.pruning:
             order = evolve(order, repository=session.credentials.repository)
         lines = {part.recovery.line for part in row.parts if part.recovery}
-        for volume, database in archived(session.view).items():
-            if database.archive.line in lines or (row.swaps and volume in row.names):
+        for database in archived(session.view).values():
+            if database.archive.line in lines:
                 await ship(session, database, is_forced=True)
         specs = filter(None, (spec_named(session.view, x.rpartition(".")[0]) for x in row.slots))
         images = (images_needed(x.task)[0] for x in specs if database_of(x.task) == POSTGRES)

@@ -155,7 +155,7 @@ class UnstreamedDatabase(LocalDatabase):
             return await self._ask(ARCHIVE_FACTS)
         except Unavailable as error:
             # A server that is ready and refuses the node will not change its mind by itself.
-            if self.archive.line and self._runs() and await self._do(data.listener):
+            if self.archive.line and self._runs() and await self._do(data.listener) is not None:
                 raise Conflict(error.message) from error
             raise
 
@@ -180,7 +180,7 @@ class UnstreamedDatabase(LocalDatabase):
                     return
             except NotFound, Conflict, PermissionError, NotADirectoryError:
                 return  # the volume is gone, or the node could never read it
-            if self._runs() and await self._do(data.listener):
+            if self._runs() and await self._do(data.listener) is not None:
                 await self._alter("reset wal_keep_size")
             else:
                 await self._do(lambda: data.write(AUTO_FILE, without_kept(data.read(AUTO_FILE))))
