@@ -106,7 +106,7 @@ PLAIN_TABLES: Mapping[Table, PlainTable] = {
     Table.NODE_POOLS: PlainTable("node_pool", "NodePool", attrgetter("name")),
     Table.OWNERS: PlainTable("stack", "Owner", attrgetter("key")),
     Table.STACK_REVISIONS: PlainTable("stack_revision", "StackRevision", attrgetter("key")),
-    Table.VOLUME_SETS: PlainTable("standby", "VolumeGroup", attrgetter("id")),
+    Table.VOLUME_SETS: PlainTable("volume_group", "VolumeGroup", attrgetter("id")),
     Table.BACKUP_PLANS: PlainTable("backup", "BackupPlan", _constant("backup", "PLAN")),
     Table.BACKUPS: PlainTable("backup", "Backup", attrgetter("id")),
     Table.RESTORES: PlainTable("backup", "Restore", attrgetter("id")),
