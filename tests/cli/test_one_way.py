@@ -223,6 +223,7 @@ def test_status_answers_on_stdout_on_a_terminal_and_in_a_pipe(cluster, monkeypat
         "t does not survive the loss of n1",
         "  because: the data of db has no standby; put `x-meshswarm: {standby: auto}` at",
         "  the top, in place of any `standby: false`",
+        "note: the traffic of tasks to and from n1, n2 and n3 is plain text",
         "for more: meshswarm why NAME, or meshswarm doctor",
     ] == cluster.out.splitlines()
 

@@ -183,7 +183,7 @@ class _Agent:
         if method == LOOK:
             return Reply(None, (codec.encode(self.cluster.sights.get(self.name, Sight())),))
         if method == messages.STATUS:
-            status = codec.unstructure(messages.CopyStatus())
+            status = codec.unstructure(messages.CopyStatus(snapshot="1-1-0"))
             return Reply(dict.fromkeys(self.cluster.view.volume_sets, status))
         if method == messages.REMOVE_RETAINED:
             del self.cluster.retained_data[self.name]
