@@ -32,7 +32,6 @@ from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.volumes.host_volumes import writes_data
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats.wording import listed
-from meshswarm.model.databases import POSTGRES_HOME
 from meshswarm.model.given_names import Declared, given_name, unnamed, with_given_names
 from meshswarm.model.host_data import is_within
 from meshswarm.model.resolve import Resolve
@@ -303,21 +302,17 @@ def named(
 ) -> ServiceSpec:
     """Return the spec with names for the unnamed volumes that this standby is to copy.
 
-    While `standby` is yet to be chosen, PostgreSQL's unused volume gets no name, since it
-    stays empty.
+    A `standby` that is yet to be chosen will be a mirror. A stream copies only `PGDATA`.
     """
     if not can_get_names(spec):
         return spec
     paths = [mount.target for mount in unnamed(spec.task, image.paths) if not mount.read_only]
-    if data := posixpath.normpath(spec.task.environment.get("PGDATA") or image.pgdata).strip("."):
+    if standby is not None and standby.streams:
+        data = posixpath.normpath(spec.task.environment.get("PGDATA") or image.pgdata).strip(".")
         volumes = (mount.target for mount in spec.task.mounts if mount.kind is MountKind.VOLUME)
-        used = max((source for source in (*paths, *volumes) if is_within(data, source)), default="")
-        if standby is None:
-            paths = [path for path in paths if path == used or not is_within(path, POSTGRES_HOME)]
-        elif standby.streams:  # beside a named volume, a check refuses the mistaken mount
-            paths = [path for path in paths if path == used and not volumes_in(spec, 1)]
-    elif standby and standby.streams:
-        paths = []
+        used = max((x for x in (*paths, *volumes) if data and is_within(data, x)), default="")
+        # Beside a named volume, a check refuses the mistaken mount.
+        paths = [path for path in paths if path == used and not volumes_in(spec, 1)]
     for path, name in dict(_outdated(view, spec, paths)).items():
         said = f"the unnamed volume of {spec.name} at {path} gets no standby, since {name} has"
         removal = f"`meshswarm volume rm {name} --force`"  # a kept revision may mount it

@@ -251,15 +251,17 @@ def test_a_name_that_a_user_has_written_is_not_a_given_one():
         ("image: 'postgres:17'", 1),
         ("image: 'postgres:18'", 1),
         (f"image: 'postgres:17', volumes: ['rows:{HOME}/data']", 1),
-        ("image: 'postgres:17', volumes: ['rows:/pg'], environment: [PGDATA=/pg]", 1),
-        (f"image: 'postgres:18', volumes: ['rows:{HOME}/18/docker']", 1),
+        ("image: 'postgres:17', volumes: ['rows:/pg'], environment: [PGDATA=/pg]", 2),
+        (f"image: 'postgres:18', volumes: ['rows:{HOME}/18/docker']", 2),
         (f"image: 'postgres:17', volumes: ['rows:{HOME}']", 2),
         (keyed(f"image: 'postgres:18', volumes: ['rows:{HOME}/18']", "true"), 2),
     ],
 )
-def test_an_unused_volume_of_postgres_gets_no_name(db, volumes):
-    shop = Images().up(db=db).up(db=db)
-    assert ({"db": "true"}, volumes) == (shop.kinds(), len(shop.sources()))
+def test_the_first_deploy_names_all_volumes_of_postgres(db, volumes):
+    shop = Images().up(db=db)
+    first = shop.sources()
+    assert ({"db": "true"}, volumes) == (shop.kinds(), len(first))
+    assert first == shop.up(db=db).sources()
 
 
 def test_a_stream_gets_no_second_volume_for_a_mount_that_misses_the_data():
