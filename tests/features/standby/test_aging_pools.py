@@ -92,7 +92,6 @@ async def test_a_pool_without_space_for_metadata_is_full_although_df_shows_free_
     assert pool.facts.low_space
 
 
-@pytest.mark.long
 async def test_a_pool_that_cannot_grow_gives_sparse_chunks_to_its_metadata(host, monkeypatch):
     monkeypatch.setattr(storage, "COMPACT_S", 0.01)
     pool = await fragmented_pool(host)
