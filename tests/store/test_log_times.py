@@ -28,7 +28,7 @@ ATTRIBUTES = {
     Kind.EVENT: """
         Alert.since AlertChange.at Backup.ended_at Backup.started_at BackupPlan.drilled_at
         BackupPlan.since ClusterLock.since Config.created_at Config.updated_at Credential.since
-        DeclaredNetwork.created_at DnsReport.failing
+        Conversion.began DeclaredNetwork.created_at DnsReport.failing
         DockerSwarm.created_at DockerSwarm.updated_at Drift.at
         GitEvent.at GitSource.trouble_since GitStack.since HeldVolumes.since Image.pushed_at
         Job.created_at Job.updated_at JoinToken.since KeptSnapshot.at LastWords.kept_at
