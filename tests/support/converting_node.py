@@ -58,6 +58,7 @@ class ConvertingNode:
         async def propose(report):
             self.do(report)
             if self.row.conversion and self.row.conversion.is_copied and not self.row.takeover:
+                await self.work()  # an earlier stop has hidden the volumes
                 before_stop()
                 self.stops += 1
                 self.do(BeginTakeover(id=self.group_id, kind=TakeoverKind.CONVERSION))

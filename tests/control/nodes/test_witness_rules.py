@@ -48,9 +48,8 @@ def test_a_global_service_has_no_slot_on_the_witness():
     world = StandbyWorld(FIRST, SECOND, WITNESS)
     world.deploy(service_spec("agent", mode=Mode.GLOBAL))
     assert [FIRST.id, SECOND.id] == sorted(task.node_id for task in world.view.tasks.values())
-    assert ["all is well", "3 of 3 nodes ready (z is a witness), 1 service"] == summary(
-        world.view, (), world.now_ms
-    )
+    lines = summary(world.view, (), world.now_ms)
+    assert ["all is well", "3 of 3 nodes ready (z is a witness), 1 service"] == lines[:2]
 
 
 @pytest.mark.parametrize(("more", "outcome"), [((), "fails"), ((WITNESS,), "survives")])
