@@ -1,4 +1,4 @@
-"""What the plan of `cluster upgrade` says about the volume groups of release 0.6."""
+"""The plan of `cluster upgrade` describes the conversion of each volume group of release 0.6."""
 
 import pytest
 from attrs import evolve

@@ -1,1 +1,1 @@
-"""What all kinds of volume pool share: their volumes, their retained data and their health."""
+"""Provide the volumes, the retained data and the health of every kind of volume pool."""

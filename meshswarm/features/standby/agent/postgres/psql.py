@@ -190,7 +190,7 @@ select jsonb_build_object(
       and file.setting !~ '^0x'))
 from pg_settings where name = 'wal_keep_size'
 """
-"""What decides whether a server without a stream can be archived."""
+"""These facts decide whether a server without a stream can be archived."""
 
 LOOK = f"""
 select jsonb_build_object(
