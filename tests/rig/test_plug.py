@@ -157,8 +157,7 @@ def test_a_power_cut_of_the_standby_does_not_disturb_the_primary(db: Database) -
 @pytest.mark.covered_by(
     "tests/control/standby/test_takeovers.py::"
     "test_a_primary_that_returns_in_time_keeps_its_volume_group_and_its_task",
-    "tests/control/standby/test_takeovers.py::"
-    "test_a_primary_that_returns_too_late_gets_no_task",
+    "tests/control/standby/test_takeovers.py::test_a_primary_that_returns_too_late_gets_no_task",
     "tests/features/standby/test_promises.py::"
     "test_a_promise_binds_for_longer_than_the_lease_and_so_does_a_restart",
     "tests/features/standby/test_mirror_process.py::"
