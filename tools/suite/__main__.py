@@ -81,6 +81,9 @@ ON_SERVERS = {
 }
 """The files of `tests/rig/` in each part of the release gate that runs on servers."""
 
+STREAM = RIG_FILE.format("postgres")
+"""Its tests build on each other, so those that CI leaves out cannot run without the others."""
+
 LEFT_OUT = """\
 left out: slow tests, and those that need root or a container engine. To run them as CI does:
     sudo python3 tools/run.py test --all"""
@@ -157,9 +160,11 @@ def release_stages() -> list[Stage]:
         Part(f"servers-{name}", WITH_ENGINE, ("-m", "not long", *map(RIG_FILE.format, files)))
         for name, files in ON_SERVERS.items()
     )
+    covered = ("-m", "covered_by and not long", f"--ignore={STREAM}")
     first = [
         Part("ci", ("-m", "tools.suite"), ("--all",)),
-        Part("covered", WITH_ENGINE, (*BY_HOSTS, "-m", "covered_by and not long")),
+        Part("covered", WITH_ENGINE, (*BY_HOSTS, *covered)),
+        Part("stream", WITH_ENGINE, ("-m", "not long", STREAM)),
         *on_servers,
         Part("apps", ("-m", "tools.apps", "--runs", "3")),
         Part("small", ("-m", "tools.apps", "--small")),
