@@ -15,7 +15,7 @@ from meshswarm.features.builds.agent.dockerfile import copied_by
 from meshswarm.formats import codec
 from meshswarm.mesh.requests import Reply
 from meshswarm.model.image import Blob, Manifest
-from meshswarm.model.registry import EngineCopy
+from meshswarm.model.registry import AnswerKind, EngineCopy, RegistryAnswer
 from meshswarm.model.task import TaskState
 from meshswarm.store.topics.images import NameImage, PutImage
 from tests.actions.registries.engines import with_engine
@@ -31,6 +31,8 @@ PROJECT = {
     ".dockerignore": "src/*.log",
 }
 PLAIN = {"compose.yml": "services: {web: {image: myapp}}"}
+UNKNOWN = RegistryAnswer(AnswerKind.UNKNOWN_IMAGE, "not found")
+KNOWN = RegistryAnswer(AnswerKind.ACCEPTED, digest=f"sha256:{'5' * 64}")
 
 
 def id_of(version):
@@ -47,10 +49,15 @@ class Cluster(FakeClient):
     def __init__(self, capsys):
         super().__init__(with_engine(cluster_of("a"), "a"))
         self.copy, self.own, self._capsys = None, {}, capsys
+        self.links, self.answer, self.builds = [self], UNKNOWN, 0
+
+    async def call(self, lane, method, body, timeout_s):
+        return Reply(codec.unstructure(self.answer))
 
     async def reach(self, node_id):
         async def call(*_, timeout_s):
-            return Reply(None, (codec.encode({"myapp:latest": self.copy} if self.copy else {}),))
+            copy = self.copy if node_id == "ida" else None
+            return Reply(None, (codec.encode({"myapp:latest": copy} if copy else {}),))
 
         return SimpleNamespace(call=call)
 
@@ -91,10 +98,12 @@ class Local:
 @pytest.fixture
 def cluster(tmp_path, monkeypatch, capsys):
     async def build(*_):
+        made.builds += 1
         return id_of(version_here())
 
     made = Cluster(capsys)
     engine = SimpleNamespace(platform="linux/amd64", close=lambda: None, tag=lambda *_: None)
+    engine.holder_of = lambda _: None
     delivery = SimpleNamespace(targets=[], begin=_nothing, wait=_nothing)
     write(tmp_path / "app", PROJECT)
     monkeypatch.chdir(tmp_path / "app")
@@ -158,11 +167,69 @@ def test_the_default_name_of_a_build_holds_for_all_stacks(cluster):
     assert "1" == cluster.version("jobs")
 
 
-def test_another_stacks_build_in_a_nodes_engine_is_refused(cluster):
+def test_another_stacks_build_in_a_nodes_engine_is_not_run(cluster):
     cluster.run("deploy -p stage --build")
     cluster.copy = EngineCopy(id=id_of(1))
-    assert "was built for the stack stage" in cluster.run("deploy -p prod", 6)
-    cluster.run("plan -p prod --build")
+    assert "was built for the stack stage" in cluster.run("deploy -p prod --no-build", 6)
+    assert "would build myapp" in cluster.run("plan -p prod")
+    edit({"version": "2"})
+    cluster.run("deploy -p prod")
+    assert "2" == cluster.version("prod")
+
+
+def test_a_missing_image_is_built_once_for_all_services_that_name_it(cluster):
+    app = "{build: ., image: myapp}"
+    edit({"compose.yml": f"services: {{web: {app}, worker: {app}, cron: {{image: myapp:latest}}}}"})
+    assert "does not have it (not found), so it needs a build" in cluster.run("deploy -p prod")
+    cluster.run("deploy -p prod")
+    digests = {service.spec.task.image_digest for service in cluster.view.services.values()}
+    assert (1, set(cluster.view.images)) == (cluster.builds, digests)
+
+
+def test_a_plan_does_not_warn_of_the_tag_that_a_build_will_supply(cluster, capsys):
+    assert 0 == main(["plan"], connect=cluster.connect)
+    said = "".join(capsys.readouterr())
+    assert ("would build myapp" in said, "warning" in said) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("policy", "option", "answer", "copy", "builds"),
+    [
+        ("missing", "", KNOWN, None, 0),
+        ("always", "", KNOWN, None, 0),
+        ("never", "", KNOWN, None, 1),
+        ("build", "", KNOWN, EngineCopy(), 1),
+        ("missing", "--build", KNOWN, EngineCopy(), 1),
+        ("missing", "--no-build", UNKNOWN, None, 0),
+        ("missing", "", RegistryAnswer(AnswerKind.DENIED), None, 1),
+        ("always", "", RegistryAnswer(AnswerKind.NO_ANSWER), None, 1),
+        ("missing", "", UNKNOWN, EngineCopy(), 0),
+        ("never", "", UNKNOWN, EngineCopy(), 0),
+    ],
+)
+def test_an_engines_or_registrys_image_spares_the_build(
+    cluster, policy, option, answer, copy, builds
+):
+    edit({"compose.yml": f"services: {{web: {{build: ., image: myapp, pull_policy: {policy}}}}}"})
+    cluster.answer, cluster.copy = answer, copy
+    cluster.run(f"deploy -p prod {option}")
+    assert builds == cluster.builds
+
+
+def test_an_image_on_some_nodes_is_built_only_for_a_new_service(cluster):
+    cluster.view = with_engine(with_engine(cluster_of("a", "b"), "a"), "b")
+    cluster.copy = EngineCopy()
+    cluster.run("deploy -p old --no-build")
+    cluster.run("deploy -p old")
+    assert 0 == cluster.builds
+    cluster.run("deploy -p new")
+    assert 1 == cluster.builds
+
+
+def test_a_service_that_never_got_its_image_is_built_by_the_next_deploy(cluster):
+    cluster.run("deploy -p prod --no-build")
+    cluster.run("deploy -p prod")
+    assert "1" == cluster.version("prod")
 
 
 def test_push_and_rm_know_the_names_of_stacks(cluster):

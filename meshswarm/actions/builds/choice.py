@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from attrs import evolve
 
 from meshswarm.actions.builds.context import dockerfile_of, sources_of
+from meshswarm.actions.builds.missing import missing_images
 from meshswarm.actions.builds.order import in_order
 from meshswarm.actions.events import Tell, info, note, warning
 from meshswarm.actions.stacks.selection import builds_for
@@ -23,15 +24,19 @@ from meshswarm.store.lookups.images import image_named, naming_of
 from meshswarm.store.view import Table, View
 
 
-def wanted_builds(view: View, loaded: Loaded, rebuild: bool | None, tell: Tell) -> list[Build]:
+def wanted_builds(
+    view: View, loaded: Loaded, rebuild: bool | None, tell: Tell, missing: Collection[str] = ()
+) -> list[Build]:
     """Return all builds if `rebuild` is true, none if false, and else those that are needed.
+
+    `missing` has the `familiar` names under `image` that neither a node nor a registry supplies.
 
     :raises Invalid: if nothing may be built, and a service has no other source of its image.
     """
     wanted, kept, pulled = [], [], []
     for build in loaded.builds:
         is_there = image_named(view, build.image, loaded.spec.name) is not None
-        is_missing = not is_there and not build.is_named
+        is_missing = not is_there and (not build.is_named or familiar(build.image) in missing)
         if "@" in build.image:
             tell(note(f"{build.service} is not built, since its `image` names a digest"))
         elif rebuild or (rebuild is None and (build.is_always or is_missing)):
@@ -75,15 +80,37 @@ async def changed_builds(
     return changed
 
 
+def uncertain_images(
+    view: View, loaded: Loaded, rebuild: bool | None, only: Collection[str]
+) -> set[str]:
+    """Return the `familiar` names that are built unless the nodes or a registry supply them."""
+    if rebuild is not None:
+        return set()
+    builds = builds_for(loaded, only)
+    certain = {familiar(x.image) for x in builds if x.is_always or not x.is_named}
+    return {
+        familiar(build.image)
+        for build in builds
+        if "@" not in build.image and image_named(view, build.image, loaded.spec.name) is None
+    } - certain
+
+
 async def chosen_builds(
-    view: View, loaded: Loaded, rebuild: bool | None, tell: Tell, only: Collection[str] = ()
+    client: Client,
+    view: View,
+    loaded: Loaded,
+    rebuild: bool | None,
+    tell: Tell,
+    only: Collection[str] = (),
 ) -> list[Build]:
     """Return the `wanted_builds`, and warn of other images whose sources have changed.
 
     These are built only on request: the folder may hold work that is not meant for this stack.
     """
     builds = builds_for(loaded, only)
-    wanted = wanted_builds(view, evolve(loaded, builds=builds), rebuild, tell)
+    uncertain = uncertain_images(view, loaded, rebuild, only)
+    missing = await missing_images(client, loaded.spec, uncertain, tell)
+    wanted = wanted_builds(view, evolve(loaded, builds=builds), rebuild, tell, missing)
     kept = [build for build in builds if build not in wanted and rebuild is None]
     for image in dict.fromkeys(
         build.image for build in await changed_builds(view, loaded, kept, tell)
@@ -107,7 +134,7 @@ async def foretell_builds(
     if not loaded.builds:
         return set()
     view = await client.read(Table.IMAGES)
-    wanted = await chosen_builds(view, loaded, rebuild, tell, only)
+    wanted = await chosen_builds(client, view, loaded, rebuild, tell, only)
     images = {build.image for build in wanted}
     for build in in_order(wanted, loaded.builds, dockerfile_of):
         purpose = ", only as the base of another" if images.isdisjoint(build.recipe.names) else ""

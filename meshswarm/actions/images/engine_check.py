@@ -50,7 +50,7 @@ async def check_engines(
     With `asks_own`, the engine of this host is asked besides those of the nodes. Images that this
     deploy builds anyway are left out.
 
-    :raises Conflict: if a service with `build` would run another stack's build from an engine.
+    :raises Conflict: if nothing may be built, and a service would run another stack's build.
     """
     builds = [build for build in loaded.builds if rebuild or (rebuild is None and build.is_always)]
     fresh = {familiar(name) for build in builds for name in build.recipe.names}
@@ -80,7 +80,7 @@ async def check_engines(
     texts: list[str] = []
     for spec in specs:
         is_buildable = familiar(str(spec.task.image)) in buildable
-        if is_buildable and not spec.task.image_digest:
+        if is_buildable and not spec.task.image_digest and rebuild is False:
             _refuse_other_build(view, spec, engines)
         texts += warnings_of(view, spec, engines, builds=is_buildable)
     warn(tell, dict.fromkeys(texts))
@@ -105,21 +105,21 @@ def _refuse_other_build(view: View, spec: ServiceSpec, engines: Engines) -> None
     name = str(spec.task.image)
     suited = _nodes_for(view, [spec])
     for node_id, copy in engines.made_on_nodes(name).items():
-        stacks = other_builders(view, spec, copy.id)
-        if stacks and node_id in suited and not _is_known(view, spec, copy):
+        if node_id in suited and is_other_build(view, spec, copy):
             raise Conflict(
                 f"{spec.name} would run the {name} on {view.nodes[node_id].name}, which was built "
-                f"for the stack {stacks[0]}",
+                f"for the stack {other_builders(view, spec, copy.id)[0]}",
                 hint=f"deploy with --build; or, to run that image, first "
                 f"`meshswarm image push {name} --from {view.nodes[node_id].name} "
                 f"--stack {spec.stack}`",
             )
 
 
-def _is_known(view: View, spec: ServiceSpec, copy: EngineCopy) -> bool:
-    """Return whether the service runs this image already, as after a build from the cache."""
+def is_other_build(view: View, spec: ServiceSpec, copy: EngineCopy) -> bool:
+    """Return whether an engine's image is another stack's build that the service does not run."""
     tasks = running_tasks(view, spec)
-    return any(task.status.runtime_id.startswith(copy.containers) for task in tasks)
+    is_known = any(task.status.runtime_id.startswith(copy.containers) for task in tasks)
+    return not copy.is_pulled and not is_known and bool(other_builders(view, spec, copy.id))
 
 
 async def _ask_node(client: Client, node_id: NodeId, names: list[str]) -> dict[str, EngineCopy]:

@@ -1,7 +1,7 @@
 """Give the specs of a deploy or an update their digests, and report what went wrong."""
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from attrs import evolve, frozen
 
@@ -22,7 +22,7 @@ from meshswarm.actions.registries.resolving import (
 )
 from meshswarm.client import Client
 from meshswarm.errors import Denied, Invalid, NotFound, Unavailable
-from meshswarm.model.image import short
+from meshswarm.model.image import familiar, short
 from meshswarm.model.registry import (
     ASK_S,
     AnswerKind,
@@ -46,11 +46,15 @@ _ERRORS = {
 
 
 async def resolved_stack(
-    client: Client, stack: StackSpec, resolve: Resolve, tell: Tell
+    client: Client, stack: StackSpec, resolve: Resolve, tell: Tell, built: Collection[str] = ()
 ) -> StackSpec:
-    """Return the stack with its digests, and warn of tags that were not resolved."""
+    """Return the stack with its digests, and warn of tags that were not resolved.
+
+    `built` has the `familiar` names that a build supplies if nothing else does.
+    """
     stack, warnings = await resolve_stack(client, stack, resolve)
-    await _warn(client, warnings, tell)
+    harmless = [x for x in _unresolved(warnings) if familiar(x.image) in built and not x.fallback]
+    await _warn(client, [remark for remark in warnings if remark not in harmless], tell)
     return stack
 
 

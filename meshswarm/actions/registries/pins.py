@@ -79,7 +79,7 @@ def known_digest(view: View, spec: ServiceSpec, resolve: Resolve) -> str | None:
     present = present_digest(view, spec)
     if task.pull_policy != "missing" or not is_tag(task.image):
         return present if present in view.images else ""
-    is_same = _present_task(view, spec) is not None
+    is_same = has_same_image(view, spec)
     return present if resolve is Resolve.NEVER or (resolve is Resolve.CHANGED and is_same) else None
 
 
@@ -123,6 +123,11 @@ def present_digest(view: View, spec: ServiceSpec) -> str:
     """Return the digest that the service or job has now for the same image; "" if it has none."""
     present = _present_task(view, spec)
     return present.image_digest if present else ""
+
+
+def has_same_image(view: View, spec: ServiceSpec) -> bool:
+    """Return whether the service or job exists, and names the same image."""
+    return _present_task(view, spec) is not None
 
 
 def pinned(spec: ServiceSpec, digest: str) -> ServiceSpec:

@@ -157,7 +157,7 @@ async def resolve_digests(
     known = {spec.name: pins.known_digest(view, spec, resolve) for spec in specs}
     digests = {name: digest or "" for name, digest in known.items()}
     left = [spec for spec in specs if known[spec.name] is None]
-    survey = _Survey(client, asking_nodes(view), left)
+    survey = Survey(client, asking_nodes(view), left)
     await survey.ask_engines()
     copies = {spec.name: () if is_forced else survey.copies_of(spec) for spec in left}
     left = [spec for spec in left if not pins.is_of_hosts(view, spec, copies[spec.name])]
@@ -190,7 +190,7 @@ def _tag(spec: ServiceSpec) -> str:
     return familiar(str(spec.task.image))
 
 
-class _Survey:
+class Survey:
     """The questions of one deploy to the nodes."""
 
     def __init__(self, client: Client, nodes: Sequence[Node], specs: Sequence[ServiceSpec]) -> None:

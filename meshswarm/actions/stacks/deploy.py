@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from attrs import Factory, evolve, frozen
 
-from meshswarm.actions.builds.choice import chosen_builds
+from meshswarm.actions.builds.choice import chosen_builds, uncertain_images
 from meshswarm.actions.checks.after import (
     warn_of_crowding,
     warn_of_names,
@@ -60,7 +60,7 @@ from meshswarm.entry.services import tls_secrets
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.formats.wording import listed
 from meshswarm.model.file import FileKind
-from meshswarm.model.image import ProjectPath
+from meshswarm.model.image import ProjectPath, familiar
 from meshswarm.model.registry import images_needed
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec, specs_of
@@ -152,7 +152,12 @@ async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Te
     )
     # Another project must keep its images.
     removed_by(view, loaded.spec, replace=choices.replace, left_out=loaded.left_out)
-    if not (wanted := await chosen_builds(view, loaded, choices.rebuild, tell, choices.only)):
+    if choices.with_logins:  # a registry that has an image spares its build
+        asked = uncertain_images(view, loaded, choices.rebuild, choices.only)
+        users = [x for x in specs_of(loaded.spec) if familiar(x.task.image or "") in asked]
+        await take_logins(client, users, tell)
+    wanted = await chosen_builds(client, view, loaded, choices.rebuild, tell, choices.only)
+    if not wanted:
         return loaded
     node = choices.build_on
     if node == "auto" and view.node_named(node) is None:

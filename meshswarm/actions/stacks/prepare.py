@@ -29,6 +29,7 @@ from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Project
 from meshswarm.errors import Conflict
 from meshswarm.model.file import FileKind
+from meshswarm.model.image import familiar
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.pacing.wall_clock import now_ms
@@ -152,7 +153,8 @@ async def prepare(
         services=tuple(specs[spec.name] for spec in stack.services),
         jobs=tuple(evolve(job, service=specs[job.service.name]) for job in stack.jobs),
     )
-    stack = await resolved_stack(client, stack, choices.resolve, tell)
+    built = {familiar(build.image) for build in loaded.builds if choices.rebuild is not False}
+    stack = await resolved_stack(client, stack, choices.resolve, tell, built)
     await check_engines(
         client, stack, loaded, choices.rebuild, tell, asks_own=choices.project is not None
     )

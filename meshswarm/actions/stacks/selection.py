@@ -9,6 +9,7 @@ from meshswarm.compose.load import Loaded
 from meshswarm.entry.services import tls_secrets
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.model.file import FileKind
+from meshswarm.model.image import familiar
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.handlers.jobs import jobs_of
@@ -68,8 +69,8 @@ def scaled(loaded: Loaded, counts: Iterable[tuple[str, int]]) -> Loaded:
 
 def builds_for(loaded: Loaded, only: Collection[str]) -> tuple[Build, ...]:
     """Return the builds of the images that these services run; all builds if none is named."""
-    images = {spec.task.image for spec in specs_of(part_of(loaded.spec, only))}
-    return tuple(build for build in loaded.builds if not only or images & {*build.recipe.names})
+    images = {familiar(spec.task.image or "") for spec in specs_of(part_of(loaded.spec, only))}
+    return tuple(x for x in loaded.builds if not only or images & {*map(familiar, x.recipe.names)})
 
 
 def with_rest(view: View, stack: StackSpec, only: Collection[str]) -> StackSpec:

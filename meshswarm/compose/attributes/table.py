@@ -329,7 +329,7 @@ _SERVICE: _Rows = (
         written(parse_text.age),
         "The age at which `pull_policy: refresh` pulls the image again: 12h, 3d",
     ),
-    _yes("build", build_specs.build, "How `meshswarm up -d --build` builds the image"),
+    _yes("build", build_specs.build, "How `meshswarm up` builds the image"),
     *_under("build", *BUILD),
     _yes(
         "container_name",

@@ -133,12 +133,12 @@ def test_the_runs_of_a_job_are_not_said_to_be_removed(client, folder, capsys):
     [
         (".", "deploy --dry-run", 0, "would build shop-web\n"),
         (".", "plan", 0, "would build shop-web\n"),
-        ("., image: app", "plan", 0, "images for web come from the nodes or a registry"),
+        ("., image: app", "plan", 0, "would build app\n"),
         ("., image: app", "plan --build", 0, "would build app\n"),
         ("., image: app, pull_policy: build", "plan", 0, "would build app\n"),
         (
             "{dockerfile_inline: FROM os}}, os: {image: os, build: .",
-            "plan",
+            "up web --dry-run",
             0,
             "would build os, only as the base of another\n",
         ),
