@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 
-from attrs import evolve
+from attrs import evolve, frozen
 
 from meshswarm.actions.backups.rehearsal_run import Failure, RehearsalRun, run_on_copy
 from meshswarm.actions.events import Event, Level, Notice, Tell, ignore, info, note, warning
@@ -45,6 +45,18 @@ class RehearsalUnknown(MeshswarmError):
     """The new version fails on the copy, but the copy may be the reason."""
 
 
+@frozen(kw_only=True)
+class _Candidate:
+    """A stack that is about to be deployed, and how it differs from the state in `view`."""
+
+    view: View
+    stack: StackSpec
+    changed: set[str]
+    """The services that get other tasks."""
+    files: Sequence[Content]
+    """The new configs and secrets."""
+
+
 async def rehearse(
     client: Client,
     stack: StackSpec,
@@ -64,14 +76,16 @@ async def rehearse(
         return
     view = await client.read()
     files = [x for x in files if not await has_content(client, x, view.file(x.kind, x.name))]
-    changed = _changed(view, stack, files)
+    candidate = _Candidate(
+        view=view, stack=stack, changed=_changed(view, stack, files), files=files
+    )
     if not wanted:
-        await _by_default(client, view, stack, changed, files, tell)
-    elif not (changed or always):
+        await _by_default(client, candidate, tell)
+    elif not (candidate.changed or always):
         tell(note("nothing is rehearsed, since no service changes"))
     else:
         try:
-            await _rehearse(client, view, stack, changed, files, tell)
+            await _rehearse(client, candidate, tell)
         except (Conflict, NotFound) as error:
             raise Conflict(
                 f"the release cannot be rehearsed: {error.message}",
@@ -119,19 +133,14 @@ def release_of(view: View, stack: StackSpec, changed: set[str]) -> Rehearsal:
 
 
 async def _rehearse(
-    client: Client,
-    view: View,
-    stack: StackSpec,
-    changed: set[str],
-    files: Sequence[Content],
-    tell: Tell,
-    group: VolumeGroup | None = None,
+    client: Client, candidate: _Candidate, tell: Tell, group: VolumeGroup | None = None
 ) -> None:
     """Run the release, and after a failure the present version. The default names a `group`."""
+    view, stack, changed = candidate.view, candidate.stack, candidate.changed
     release, run = release_of(view, stack, changed), partial(run_on_copy, client, stack.name)
     if left := sorted(x.name for x in stack.services if not rehearsals.can_rehearse(x)):
         tell(warning(f"the rehearsal leaves out {listed(left)}: meshswarm help rollouts"))
-    new, old = await run(release, files, tell, group=group), RehearsalRun()
+    new, old = await run(release, candidate.files, tell, group=group), RehearsalRun()
     if failed := next((x for x in new.failures if view.service_named(x.service)), None):
         tell(info(f"{failed.service} has failed on the copy; trying the present version there"))
         present, title = _present(view, release, failed), f"{stack.name} as it runs now"
@@ -223,17 +232,11 @@ def _default_group(view: View, stack: StackSpec, changed: set[str]) -> VolumeGro
     return rehearsals.group_to_clone(view, release.specs)
 
 
-async def _by_default(
-    client: Client,
-    view: View,
-    stack: StackSpec,
-    changed: set[str],
-    files: Sequence[Content],
-    tell: Tell,
-) -> None:
+async def _by_default(client: Client, candidate: _Candidate, tell: Tell) -> None:
     """Rehearse a release with a migration. Raise only `RehearsalFailed`, and report all else."""
+    stack, changed = candidate.stack, candidate.changed
     try:
-        if (group := _default_group(view, stack, changed)) is None:
+        if (group := _default_group(candidate.view, stack, changed)) is None:
             return
     except Conflict as error:
         tell(note(f"the release is not rehearsed: {error.message}"))
@@ -244,7 +247,7 @@ async def _by_default(
             reason = f"this release changes {listed(_migrations(stack, changed))}"
             tell(info(f"{reason}, so it is rehearsed first; --no-rehearse skips that"))
             watching = tasks.create_task(_watch_node(client, group), name="protect production")
-            await _rehearse(client, view, stack, changed, files, partial(_softly, tell), group)
+            await _rehearse(client, candidate, partial(_softly, tell), group)
             watching.cancel()
     except TimeoutError:
         why = f"it took more than {seconds(LONGEST_S)}"
