@@ -1,6 +1,9 @@
 """Which databases get an archive of their WAL, when a line ends, and what a restore says."""
 
+import asyncio
 import os
+from contextlib import nullcontext
+from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
@@ -9,17 +12,26 @@ from meshswarm.actions.backups.moments import moments, oldest_ms
 from meshswarm.actions.backups.restoring import planned
 from meshswarm.errors import Conflict
 from meshswarm.features.backup.decide import orders
+from meshswarm.features.backup.decide.restores import plan_restore
+from meshswarm.features.backup.leader import restores
 from meshswarm.features.standby.agent.postgres import unstreamed
-from meshswarm.features.standby.agent.postgres.data_folder import AUTO_FILE, DataFolder
+from meshswarm.features.standby.agent.postgres.data_folder import (
+    AUTO_FILE,
+    IN_PRODUCTION,
+    Control,
+    DataFolder,
+)
 from meshswarm.features.standby.agent.postgres.databases import seal_at
 from meshswarm.features.standby.launch import folder_in
 from meshswarm.model.backup import EXCLUDE, RestorePhase
 from meshswarm.model.backup_messages import Repository, SaveOrder
+from meshswarm.model.job import Job
 from meshswarm.model.postgres import Goal
 from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_group import StandbyPolicy
 from meshswarm.model.volume_transfer import TransferPhase
-from meshswarm.model.wal import Archive
+from meshswarm.model.wal import Archive, ArchivedVolume
 from meshswarm.reports.problems.backups import of_backups
 from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups import archives, backups
@@ -28,7 +40,8 @@ from meshswarm.store.topics.volume_groups import KeepSnapshot, RestoreSnapshot
 from meshswarm.store.topics.volumes import ClaimTransfer, ReportTransfer
 from tests.features.backup.test_decisions import DAY_MS, World
 from tests.features.backup.test_wal import BASE
-from tests.support.standby_world import A, B, stateful
+from tests.support.jobs import job_spec
+from tests.support.standby_world import A, B, C, stateful
 
 HOME, DATA, MIB = "/var/lib/postgresql", "/var/lib/postgresql/data", 1 << 20
 JOINT = StandbyPolicy(is_joint=True)
@@ -62,14 +75,14 @@ class Shop(World):
     def line(self):
         return self.view.archives["rows"].archive.line
 
-    def base(self):
+    def base(self, label=""):
         """Make a backup whose snapshot of the database the archive continues."""
         self.now_ms += DAY_MS
         self.archive()
         self.do(commands.BeginBackup())
         backup = backups.backup_under_way(self.view)
         for data in backups.data_in(self.view):
-            recovery = evolve(BASE, label="", at_ms=self.now_ms) if data.name == "rows" else None
+            recovery = evolve(BASE, label=label, at_ms=self.now_ms) if data.name == "rows" else None
             part = evolve(orders.part_of(data), snapshot=backup.id, recovery=recovery)
             self.do(commands.RecordPart(backup=backup.id, part=part))
         self.do(commands.EndBackup(id=backup.id))
@@ -210,6 +223,63 @@ def test_a_time_after_a_snapshot_replays_the_wal_of_a_line_that_has_ended():
     assert Goal(at_ms=at_ms) == planned(world.view, "shop_db", until_ms=at_ms)[0].goal
 
 
+def test_after_the_loss_of_its_host_a_database_gets_its_wal_instead_of_its_dump():
+    world = Shop(postgres(standby=None, rows=DATA, dumps="/dumps"))
+    world.base()
+    dump = BackupSpec(volume="dumps", service="shop_db", restore=("import",), rebuilds=("rows",))
+    spec = job_spec()
+    spec = evolve(spec, service=evolve(spec.service, backup=dump))
+    jobs = world.view.jobs.set("j", Job(id="j", spec=spec, fired_until_ms=0))
+    (row,) = planned(evolve(world.view, jobs=jobs), "shop_db")
+    assert (None, ("rows",), 1) == (row.goal, row.empties, len(row.imports))
+
+    world.lose(world.view.nodes[row.node_id])
+    view = evolve(world.view, jobs=jobs)
+    own = [data for data in backups.data_in(view) if "shop_db" in data.services]
+    for row in (*planned(view, "shop_db"), plan_restore(view, own)):
+        assert (Goal(), (), ()) == (row.goal, row.empties, row.imports)
+        assert {"dumps", "rows"} == {part.name for part in row.parts}
+
+
+@pytest.mark.parametrize(("label", "is_mirrored"), [("", True), ("START", False)])
+def test_a_base_from_a_mirror_is_not_restored_onto_a_node_of_release_0_6(label, is_mirrored):
+    world = Shop()
+    world.base(label)
+    world.lose(A, B)
+    view = evolve(world.view, nodes=world.view.nodes.set(C.id, older(world.view.nodes[C.id])))
+
+    assert [C.id] == [row.node_id for row in planned(world.view, "shop")]
+    if is_mirrored:
+        with pytest.raises(Conflict) as refusal:
+            planned(view, "shop")
+        assert ["c cannot replay this WAL before its upgrade"] == [*refusal.value.details]
+    else:
+        assert [C.id] == [row.node_id for row in planned(view, "shop")]
+
+
+@pytest.mark.parametrize(("name", "shipped"), [("shop_db", ["rows"]), ("shop_web", [])])
+def test_a_restore_ships_the_last_wal_between_its_fetch_and_its_swap(monkeypatch, name, shipped):
+    world, steps = Shop(), []
+    world.base()
+    row = world.begin(name)
+
+    async def prepare(*_):
+        steps.append("fetched")
+
+    async def ship(_, database, *, is_forced):
+        assert is_forced
+        steps.append(database.volume)
+
+    async def propose(command):
+        steps.append(command.phase)
+
+    monkeypatch.setattr(restores, "_prepare", prepare)
+    monkeypatch.setattr(restores, "ship", ship)
+    asyncio.run(restores.carry_on(SimpleNamespace(view=world.view, propose=propose), row))
+
+    assert [RestorePhase.FETCHING, "fetched", *shipped, RestorePhase.SWAPPING] == steps
+
+
 def test_only_a_time_within_the_last_days_replays_wal():
     world = Shop()
     times = [world.base() for _ in range(12)]
@@ -289,6 +359,32 @@ def test_the_kept_wal_follows_the_lag_up_to_a_quarter_of_the_disk(data, monkeypa
     assert 512 == change(100)
     (data.volume / AUTO_FILE).write_text("wal_keep_size = '10GB'\n")
     assert 0 == change(100)
+
+
+def test_a_mark_does_not_wait_for_a_replica_of_the_user(data, monkeypatch):
+    asked = []
+
+    async def ask(statements):
+        asked.append(statements)
+        return {"position": 7, "flushed": 9, "timeline": 1, "at_ms": 5}
+
+    async def finish(function):
+        return function()
+
+    async def folder_of(_):
+        return data.volume
+
+    database = unstreamed.UnstreamedDatabase(
+        SimpleNamespace(host=SimpleNamespace(wall_ms=lambda: 0)),
+        SimpleNamespace(calls=SimpleNamespace(finish=finish)),
+        SimpleNamespace(folder_of=folder_of),
+        ArchivedVolume(volume="rows"),
+    )
+    monkeypatch.setattr(DataFolder, "control", lambda _: Control(1, IN_PRODUCTION, 0, 1))
+    monkeypatch.setattr(database, "_session", lambda: nullcontext(SimpleNamespace(ask=ask)))
+
+    assert 7 == asyncio.run(database.mark()).position
+    assert ["set synchronous_commit = local"] == [text.strip().split(";")[0] for text in asked]
 
 
 def test_only_the_setting_of_the_node_is_removed():
