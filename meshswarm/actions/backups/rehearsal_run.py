@@ -60,7 +60,7 @@ class RehearsalRun:
     results: Sequence[TrialResult] = ()
     requested: Sequence[RouteRequest] = ()
     failures: Sequence[Failure] = ()
-    """The first service that has failed, or else each route that has."""
+    """The services that have failed, or else the routes that have."""
 
 
 async def run_on_copy(
@@ -101,7 +101,7 @@ async def _examine(client: Client, row: Restore, tell: Tell) -> RehearsalRun:
         for spec in row.rehearsal.specs
         for task in tasks_of(view, row, slot_in(row, spec.name))[:1]
     }
-    failures = [Failure(service=x.service, text=x.failure) for x in results if x.failure][:1]
+    failures = [Failure(service=x.service, text=x.failure) for x in results if x.failure]
     running = [x for x in row.rehearsal.specs if x.name in tasks and tasks[x.name].is_live]
     requests = [] if failures else requests_of(running)
     try:

@@ -1,7 +1,7 @@
 """Run a release on a copy of its stack's data, and refuse it if it fails there.
 
 A rehearsal that a user has asked for must pass. The default one, of a release with a migration,
-stops the release only if the new version fails where the present one does not.
+stops the release only if a migration or another part fails where the present version does not.
 """
 
 import asyncio
@@ -145,7 +145,7 @@ async def _rehearse(
         tell(info(f"{failed.service} has failed on the copy; trying the present version there"))
         present, title = _present(view, release, failed), f"{stack.name} as it runs now"
         old = await run(present, (), ignore, title=title, group=group)
-    judge(new, old, is_strict=group is None)
+    judge(new, old, release.migrations, is_strict=group is None)
     for failure in new.failures:
         tell(warning(f"on the copy, {failure.text}, but the present version fails there too"))
     tell(info("; ".join(("the rehearsal has passed", *_findings(release, new, changed)))))
@@ -166,11 +166,14 @@ def _present(view: View, new: Rehearsal, failed: Failure) -> Rehearsal:
     return evolve(new, specs=tuple(specs))
 
 
-def judge(new: RehearsalRun, old: RehearsalRun, *, is_strict: bool) -> None:
+def judge(
+    new: RehearsalRun, old: RehearsalRun, migrations: Collection[str], *, is_strict: bool
+) -> None:
     """Raise `RehearsalFailed` or `RehearsalUnknown`, unless the new version has passed.
 
     A route that fails in both versions does not count. A service or route that the present version
     lacks may fail only because the copy has no internet, so it counts only if `is_strict`.
+    Each of the `migrations` counts even if it is new, since it would change the data of production.
     """
     known = {failure.route for failure in old.failures if failure.route}
     if not (failures := [failure for failure in new.failures if failure.route not in known]):
@@ -182,8 +185,8 @@ def judge(new: RehearsalRun, old: RehearsalRun, *, is_strict: bool) -> None:
             hint=f"no service was changed. The copy has no internet, so leave {broken.service} out "
             f"with `x-meshswarm: {{backup: {{drill: false}}}}` if it needs that; {WITHOUT}",
         )
-    worked = {*old.requested, *(result.service for result in old.results)}
-    worse = [failure for failure in failures if (failure.route or failure.service) in worked]
+    must_work = {*migrations, *old.requested, *(result.service for result in old.results)}
+    worse = [failure for failure in failures if (failure.route or failure.service) in must_work]
     if not (worse or is_strict):
         raise RehearsalUnknown(
             "the result of the rehearsal is unknown, since only a new service or route fails there",

@@ -6,11 +6,12 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.backups import rehearsing
-from meshswarm.actions.backups.rehearsal_run import Failure, RehearsalRun
+from meshswarm.actions.backups.rehearsal_run import Failure, RehearsalRun, _examine
+from meshswarm.actions.events import ignore
 from meshswarm.answers import NodeStats, TaskStats
 from meshswarm.errors import Conflict, Denied
 from meshswarm.features.backup.decide.route_requests import RouteRequest
-from meshswarm.model.backup import TrialResult
+from meshswarm.model.backup import Opening, Rehearsal, Restore, TrialResult
 from meshswarm.model.volume_group import PoolFacts
 from tests.cli.volumes.standby_cluster import DB, PLAIN
 
@@ -106,6 +107,27 @@ def test_a_failure_that_the_present_version_lacks_stops_the_release(shop, failed
     assert ["app:2", "app:1"] == [images["t_migrate"] for images, _ in shop.runs]
 
 
+def test_a_new_migration_that_fails_stops_the_release(cluster, monkeypatch):
+    shop = Shop(cluster, monkeypatch)
+    assert 0 == cluster.deploy(db=DB)
+    shop.outcomes = [ran("t_migrate")]
+    cluster.proposed.clear()
+    assert (1, []) == (shop.release(2), cluster.proposed)
+    assert "the release has failed its rehearsal: t_migrate has failed" in shop.said
+
+
+def test_a_new_service_that_fails_first_hides_no_failed_migration(cluster):
+    results = tuple(TrialResult(service=x, failure=f"{x} has failed") for x in ("new", "migrate"))
+    opening = Opening(rehearsal=Rehearsal(specs=(), migrations=("migrate",), results=results))
+    row = Restore(id="r", title="t", backup="", node_id="idn1", opening=opening)
+    new = asyncio.run(_examine(cluster, row, ignore))
+
+    with pytest.raises(rehearsing.RehearsalFailed, match="migrate has failed"):
+        rehearsing.judge(new, RehearsalRun(), ["migrate"], is_strict=False)
+    with pytest.raises(rehearsing.RehearsalUnknown, match="only a new service"):
+        rehearsing.judge(new, RehearsalRun(), [], is_strict=False)
+
+
 @pytest.mark.parametrize(
     ("outcomes", "said", "strict_code"),
     [
@@ -126,7 +148,7 @@ def test_without_a_result_only_a_rehearsal_by_default_goes_on(shop, outcomes, sa
 def test_a_route_that_has_always_failed_hides_no_other_one():
     new, old = ran(HOME, API, routes=(HOME, API)), ran(HOME, routes=(HOME, API))
     with pytest.raises(rehearsing.RehearsalFailed, match="a/api is broken"):
-        rehearsing.judge(new, old, is_strict=False)
+        rehearsing.judge(new, old, [], is_strict=False)
 
 
 def test_a_rehearsal_that_takes_too_long_is_given_up(shop, monkeypatch):
