@@ -212,8 +212,8 @@ def test_a_missing_file_and_a_link_are_refused_before_anything_stops(site):
 def test_every_file_that_the_product_writes_is_restored(site, tmp_path):
     site.must("restore", "t_db", site.snapshot, "--yes")
     assert ["noon"] == site.inside("t_db", "cat /data/rows")
-    (retained,), replaced = site.dev.rows("volume", "aside", "ls"), site.newest("t_db", "replaced")
-    site.dev.run("volume", "aside", "save", retained["name"], str(tmp_path / "evening"))
+    replaced = site.newest("t_db", "replaced")
+    site.dev.run("volume", "aside", "save", replaced["name"], str(tmp_path / "evening"))
     site.dev.run("volume", "backup", "t_rows", str(tmp_path / "noon"))
     site.must("restore", "t_db", "--to", tmp_path / "night")
     with tarfile.open(tmp_path / "night") as plain:
@@ -225,8 +225,15 @@ def test_every_file_that_the_product_writes_is_restored(site, tmp_path):
 
     assert ["evening"] == site.opened("t_db", "cat /data/rows", replaced["name"])
     assert ("before a restore", None) == (replaced["reason"], replaced["expires_at"])
-    site.must("rm", replaced["name"], site.newest("s_db", "replaced")["name"], "--yes")
-    assert [] == site.dev.rows("volume", "aside", "ls")
+    plain = site.newest("s_db", "replaced")["name"]
+    site.dev.run("volume", "aside", "save", plain, str(tmp_path / "plain"))
+    with tarfile.open(tmp_path / "plain") as archive:
+        assert b"noon\n" == archive.extractfile("./rows").read()
+    before = {row["name"] for row in site.dev.rows("volume", "aside", "ls")}
+    site.must("rm", replaced["name"], "--yes")
+    site.dev.run("volume", "aside", "rm", plain, "--yes")
+    after = {row["name"] for row in site.dev.rows("volume", "aside", "ls")}
+    assert {replaced["name"], plain} == before - after
 
 
 def from_a_file(site, volume, folder):

@@ -47,7 +47,7 @@ SECTIONS = (
         "`volume snapshot ls`",
         keys_of(snapshot_row),
         {
-            "name": "The name for `volume snapshot restore`",
+            "name": "The name for `volume snapshot restore`, as in `backup ls`",
             "volumes": "The volumes that it contains",
             "created_at": "When it was asked for",
             "taken": "Whether its node has taken it",
@@ -61,12 +61,12 @@ SECTIONS = (
         "`volume aside ls`",
         keys_of(retained_row),
         {
-            "name": "The name for `volume aside save`",
-            "volumes": "The volumes that it contains",
+            "name": "The name for `volume aside save`, as in `backup ls`",
+            "volumes": "The volumes and host paths that it contains",
             "node": "Node that keeps it",
             "since": "Since when the node retains it",
-            "size_bytes": "Its size; null if it has too many files to count",
-            "last_write": "When a task last wrote to it; null if it has too many files",
+            "size_bytes": "Its size; null if that is not known",
+            "last_write": "When a task last wrote to it; null if that is not known",
         },
     ),
     (

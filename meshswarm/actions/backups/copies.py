@@ -15,6 +15,7 @@ from meshswarm.client import Client
 from meshswarm.control.standby.prospects import last_retained, writes_since
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.features.backup.decide.copies import (
+    SNAPSHOT,
     Copy,
     all_copies,
     all_snapshots,
@@ -83,14 +84,12 @@ async def gathered(
     )
 
 
-async def of_kind(
-    client: Client, view: View, kind: OriginKind | None, tell: Tell = ignore
-) -> list[Copy]:
-    """Return the copies that lie in this kind of place, or all copies; the newest first."""
-    if kind is OriginKind.SNAPSHOT:
+async def of_kind(client: Client, view: View, kind: str | None, tell: Tell = ignore) -> list[Copy]:
+    """Return the copies of this kind, or all copies; the newest first."""
+    if kind == SNAPSHOT:
         return all_snapshots(view)
     found = await gathered(client, view, tell)
-    return [copy for copy in found if kind in (None, copy.origin and copy.origin.kind)]
+    return [copy for copy in found if kind in (None, copy.kind)]
 
 
 def full_name(view: View, copies: Sequence[Copy], text: str) -> str:
@@ -120,7 +119,7 @@ def find_copy(copies: Sequence[Copy], name: str) -> Copy:
 
 
 async def named(
-    client: Client, names: Sequence[str], kind: OriginKind | None = None, tell: Tell = ignore
+    client: Client, names: Sequence[str], kind: str | None = None, tell: Tell = ignore
 ) -> list[Copy]:
     """Return the copies with these names, each once. Raises `NotFound`."""
     known = await of_kind(client, await client.read(*backups.TABLES), kind, tell)

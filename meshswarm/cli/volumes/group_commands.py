@@ -11,8 +11,8 @@ from meshswarm.actions.standby import snapshots, takeovers
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.lazy import defer
 from meshswarm.cli.project.choice import volume_meant
-from meshswarm.cli.terminal.messages import confirm, say
-from meshswarm.cli.terminal.options import WAIT_S, Detach, Format, Output, Timeout, options_of
+from meshswarm.cli.terminal.messages import confirm
+from meshswarm.cli.terminal.options import WAIT_S, Detach, Output, Timeout, options_of
 from meshswarm.cli.terminal.output import show
 from meshswarm.cli.terminal.progress import act
 from meshswarm.cli.terminal.rows import effects
@@ -95,10 +95,7 @@ def create(
         view = await client.read(*TABLES)
         row = takeovers.volume_group_with(view, volume_name(view, volume))
         name = await snapshots.keep(client, view, row, KeepSnapshot(id=row.id, label=message))
-        if options.format in (Format.TABLE, Format.WIDE):
-            return snapshot_name(row, name)
-        say(f"`meshswarm backup ls` lists it as {snapshot_name(row, name)}")
-        return name
+        return snapshot_name(row, name)
 
     show(options, effects([(ask(options, work), "created")]))
 

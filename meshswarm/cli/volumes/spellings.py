@@ -43,9 +43,8 @@ from meshswarm.cli.volumes.saving import (
 )
 from meshswarm.client import Client
 from meshswarm.errors import Invalid
-from meshswarm.features.backup.decide.copies import Copy, all_snapshots
+from meshswarm.features.backup.decide.copies import FILE, REPLACED, SNAPSHOT, Copy, all_snapshots
 from meshswarm.formats.wording import listed, size
-from meshswarm.model.backup import OriginKind
 from meshswarm.model.volume_backup import KeptBackup, name_parts
 from meshswarm.model.volume_group import KeptSnapshot
 from meshswarm.model.volume_group_messages import RetainedData
@@ -68,7 +67,7 @@ def _name(metavar: str) -> object:
 
 def _show_copies(
     options: Options,
-    kind: OriginKind,
+    kind: str,
     columns: Sequence[Column],
     rows_of: Callable[[View, Sequence[Copy]], list[Row]],
     filters: Filters,
@@ -87,7 +86,7 @@ def _show_copies(
     show_listings(options, once, ever, filters=filters, watch=watch)
 
 
-def _find(options: Options, kind: OriginKind, *names: str) -> list[Copy]:
+def _find(options: Options, kind: str, *names: str) -> list[Copy]:
     return ask(options, partial(copies.named, names=names, kind=kind, tell=say_notice))
 
 
@@ -150,7 +149,7 @@ def list_files(
     wide = (Column("CREATED", "created_at", is_wide=True), Column("PATH", "path", is_wide=True))
     columns = (_NAME, Column("VOLUME", "volume"), _NODE, _SIZE, *wide)
     options = options_of(ctx, output, stale=stale)
-    _show_copies(options, OriginKind.FILE, columns, rows_of, filters, watch)
+    _show_copies(options, FILE, columns, rows_of, filters, watch)
 
 
 def file_row(view: View, copy: Copy) -> Row:
@@ -181,7 +180,7 @@ def get_file(
     """
 
     async def work(client: Client) -> int:
-        (copy,) = await copies.named(client, [name], OriginKind.FILE, say_notice)
+        (copy,) = await copies.named(client, [name], FILE, say_notice)
         assert copy.origin is not None, "a file lies on a node"
         return await download(client, copy.origin, file)
 
@@ -198,13 +197,13 @@ def remove_files(
     Example: `meshswarm volume backups rm shop_data-20300131T030000Z-7`
     """
     options = options_of(ctx, output)
-    _remove(options, _find(options, OriginKind.FILE, *names), names, yes=True)
+    _remove(options, _find(options, FILE, *names), names, yes=True)
 
 
 # --- `volume aside` -------------------------------------------------------------------------------
 
 retained_app = typer.Typer(
-    no_args_is_help=True, help="Save or delete data that a takeover or a snapshot has replaced."
+    no_args_is_help=True, help="Save or delete data that a takeover or a restore has replaced."
 )
 
 
@@ -223,20 +222,24 @@ def list_retained(
 
     times = (Column("LAST WRITE", "last_write"), Column("SINCE", "since"))
     columns = (_NAME, _VOLUMES, _NODE, _SIZE, *times)
-    _show_copies(options_of(ctx, output), OriginKind.ASIDE, columns, rows_of, filters, watch)
+    _show_copies(options_of(ctx, output), REPLACED, columns, rows_of, filters, watch)
 
 
 def retained_row(view: View, copy: Copy) -> Row:
     """Return retained data, for programs."""
-    retained = copy.record
-    assert isinstance(retained, RetainedData)
+    parts = copy.content.parts
+    if isinstance(kept := copy.record, RetainedData):
+        since_ms, size_bytes, written_ms = kept.at_ms, kept.size_bytes, kept.written_ms
+    else:  # outside a volume pool, the node does not look for the last write
+        since_ms, written_ms = copy.content.started_at_ms, None
+        size_bytes = sum(part.size_bytes for part in parts) or None
     return {
-        "name": retained.id,
-        "volumes": list(retained.volumes),
+        "name": copy.name,
+        "volumes": [part.name for part in parts],
         "node": copy_row(view, copy)["place"],
-        "since": instant(retained.at_ms),
-        "size_bytes": retained.size_bytes,
-        "last_write": instant(retained.written_ms or 0),
+        "since": instant(since_ms),
+        "size_bytes": size_bytes,
+        "last_write": instant(written_ms or 0),
     }
 
 
@@ -260,7 +263,7 @@ def save_retained(
     """
     options = options_of(ctx, output)
     check_target(file, force=force)
-    (copy,) = _find(options, OriginKind.ASIDE, name)
+    (copy,) = _find(options, REPLACED, name)
     volumes = [volume] if volume else [part.name for part in copy.content.parts]
     if len(volumes) != 1:
         raise Invalid(f"{name} has {listed(volumes)}", hint="choose with --volume")
@@ -278,7 +281,7 @@ def remove_retained(
     Example: `meshswarm volume aside rm NAME`
     """
     options = options_of(ctx, output)
-    _remove(options, _find(options, OriginKind.ASIDE, name), [name], yes=yes)
+    _remove(options, _find(options, REPLACED, name), [name], yes=yes)
 
 
 # --- `volume snapshot` ----------------------------------------------------------------------------
@@ -305,7 +308,7 @@ def list_snapshots(
     created = Column("CREATED", lambda row: row["created_at"] if row["taken"] else "not yet")
     revision = Column("STACK REVISION", "stack_revision")
     columns = (_NAME, _VOLUMES, created, revision, Column("MESSAGE", "message", is_note=True))
-    _show_copies(options_of(ctx, output), OriginKind.SNAPSHOT, columns, rows_of, filters, watch)
+    _show_copies(options_of(ctx, output), SNAPSHOT, columns, rows_of, filters, watch)
 
 
 def snapshot_row(copy: Copy) -> Row:
@@ -313,7 +316,7 @@ def snapshot_row(copy: Copy) -> Row:
     kept = copy.record
     assert isinstance(kept, KeptSnapshot)
     return {
-        "name": kept.name,
+        "name": copy.name,
         "volumes": list(kept.names),
         "created_at": instant(kept.at_ms),
         "taken": kept.is_taken,
@@ -336,7 +339,7 @@ def restore_snapshot(
 
     The volumes that move with this one return too. The present data is retained.
 
-    Example: `meshswarm volume snapshot restore shop_data kept-412-1767225600000`
+    Example: `meshswarm volume snapshot restore shop_data snapshot-4kq7zd`
     """
     options, wait_s = options_of(ctx, output), None if detach else timeout
     asked = Asked(name=volume, at=_snapshot(options, volume, snapshot).name, is_whole_group=True)
@@ -352,7 +355,7 @@ def remove_snapshot(
 ) -> None:
     """Delete a snapshot on all nodes.
 
-    Example: `meshswarm volume snapshot rm shop_data kept-412-1767225600000`
+    Example: `meshswarm volume snapshot rm shop_data snapshot-4kq7zd`
     """
     options = options_of(ctx, output)
     _remove(options, [_snapshot(options, volume, snapshot)], [snapshot], yes=True)

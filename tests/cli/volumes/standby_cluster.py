@@ -16,7 +16,7 @@ from meshswarm.ids import Index
 from meshswarm.mesh.requests import Chunk, Reply
 from meshswarm.model import volume_backup
 from meshswarm.model import volume_group_messages as messages
-from meshswarm.model.backup_messages import LIST_REPLACED
+from meshswarm.model.backup_messages import LIST_REPLACED, REMOVE_REPLACED
 from meshswarm.model.disk_use import LIST_METHOD, REMOVE_METHOD
 from meshswarm.model.kept_logs import LIST_KEPT
 from meshswarm.model.node import NodeRole
@@ -45,6 +45,8 @@ class Cluster(FakeClient):
         super().__init__(evolve(cluster_of("n1", "n2", "n3"), clock_ms=SINCE_MS))
         self.folder, self.capsys, self.links, self.on_change = folder, capsys, [self], self._second
         self.down, self.hanging, self.retained_data = set(), set(), {}
+        self.replaced = {}
+        """The data that restores have replaced outside the pools, for each node."""
         self.copy_state, self.takes_snapshots = CopyState.WHOLE, True
         self.lagging = set()
         """The nodes whose mirrored copies do not get in sync."""
@@ -176,8 +178,17 @@ class _Agent:
         self.cluster, self.name = cluster, name
 
     async def call(self, method, body, *, timeout_s):
-        if method in (LIST_KEPT, LIST_REPLACED, volume_backup.LIST):
+        replaced = self.cluster.replaced.get(self.name, [])
+        if method == REMOVE_REPLACED:
+            replaced[:] = [
+                x for x in replaced if (x.name, x.transfer) != (body["name"], body["transfer"])
+            ]
+        if method in (LIST_REPLACED, REMOVE_REPLACED):
+            return Reply(None, (codec.encode(replaced),))
+        if method in (LIST_KEPT, volume_backup.LIST):
             return Reply(None, (codec.encode([]),))
+        if method == messages.SNAPSHOT_SIZES:
+            return Reply({})
         if method == ROUND_TRIPS:
             return Reply(dict.fromkeys(body, self.cluster.round_trip_ms))
         if method == LOOK:

@@ -2,13 +2,17 @@
 
 import asyncio
 import io
+import re
 
 import pytest
 
+from meshswarm.actions.backups import opening
 from meshswarm.actions.standby import takeovers
 from meshswarm.children.dashboard import take_over
 from meshswarm.control.nodes.kept_tasks import why_node_stays
+from meshswarm.errors import Conflict
 from meshswarm.features.pools.decide import capacity
+from meshswarm.model.backup_messages import Replaced
 from meshswarm.model.volume_group import CopyState, PoolFacts, TakeoverKind
 from meshswarm.model.volume_group_messages import RetainedData
 from meshswarm.store.topics.volume_groups import CancelTakeover
@@ -122,17 +126,27 @@ def test_snapshots_are_created_restored_and_removed(guarded):
     assert 0 != guarded.run(f"volume snapshot restore t_data {name}")
     assert 1 == guarded.group.epoch
     assert "restored" == guarded.rows(f"volume snapshot restore t_data {name} -y")[0]["effect"]
-    assert (TakeoverKind.RESTORE, name) == (guarded.group.last_switch.kind, guarded.group.base)
+    group = guarded.group
+    assert (TakeoverKind.RESTORE, group.kept[0].name) == (group.last_switch.kind, group.base)
     assert ("t_db", "db:1", 2) == guarded.started[-1]
     assert 0 == guarded.run(f"volume snapshot rm t_data {name}")
     assert [] == guarded.rows("volume snapshot ls")
     assert 5 == guarded.run("volume snapshot create t_other")
 
 
-def test_people_get_one_name_for_a_snapshot_and_can_restore_and_remove_by_it(guarded):
+@pytest.mark.parametrize("output", ["table", "json", "name"])
+def test_a_snapshot_has_one_name_in_all_commands(guarded, output):
+    names = []
+    for command in ("volume snapshot create t_data", "volume snapshot ls", "backup ls"):
+        assert 0 == guarded.run(f"{command} -o {output}")
+        names.append({*re.findall(r"(?:snapshot|kept)-\w+", guarded.out + guarded.err)})
+    assert [{guarded.rows("backup ls")[0]["name"]}] * 3 == names
+
+
+def test_a_snapshot_is_restored_and_removed_by_its_name_of_release_0_6(guarded):
     assert 0 == guarded.run("volume snapshot create t_data")
-    (name,) = (word for word in (guarded.out + guarded.err).split() if "-" in word)
-    assert name.startswith("snapshot-")
+    name = guarded.group.kept[0].name
+    assert name.startswith("kept-")
     assert 0 == guarded.run(f"volume snapshot restore t_data {name} -y")
     assert 0 == guarded.run(f"volume snapshot rm t_data {name}")
     assert () == guarded.group.kept
@@ -147,7 +161,7 @@ def test_a_snapshot_brings_its_whole_group_back_and_empties_newer_volumes(guarde
         (x["name"], x["effect"]) for x in rows
     ]
     assert "t_more starts empty" in guarded.err
-    assert name == guarded.group.takeover.snapshot
+    assert guarded.group.kept[0].name == guarded.group.takeover.snapshot
 
 
 def test_a_restore_that_is_given_up_is_an_error(guarded):
@@ -162,18 +176,46 @@ def test_a_restore_that_is_given_up_is_an_error(guarded):
     assert "it stalled" in guarded.err
 
 
-def test_retained_data_is_listed_under_both_names_and_removed(cluster):
+def test_retained_data_has_one_name_and_is_removed_by_that_of_release_0_6(cluster):
     retained = RetainedData(id="s.1.5", group_id="s", epoch=1, volumes=("t_a", "t_b"), at_ms=5)
     cluster.retained_data, cluster.down = {"n2": retained}, {"n3"}
-    assert [("s.1.5", "n2")] == [(r["name"], r["node"]) for r in cluster.rows("volume aside ls")]
-    assert "the copies on n3 are not known" in cluster.err
     (copy,) = cluster.rows("backup ls")
+    rows = cluster.rows("volume aside ls")
+    assert [(copy["name"], "n2")] == [(row["name"], row["node"]) for row in rows]
+    assert "the copies on n3 are not known" in cluster.err
     assert 3 == cluster.run(f"volume aside save {copy['name']} {cluster.folder}/data.tar")
     assert "choose with --volume" in cluster.err
     assert 5 == cluster.run(f"volume backups rm {copy['name']}"), "it would not ask first"
     assert 0 != cluster.run("volume aside rm s.1.5")
     assert 0 == cluster.run("volume aside rm s.1.5 --yes")
     assert 5 == cluster.run("volume aside rm s.1.5 --yes")
+
+
+def test_all_replaced_data_is_listed_saved_and_removed_as_retained_data(guarded, monkeypatch):
+    retained = RetainedData(id="s.1.5", group_id="s", epoch=1, volumes=("t_data",), at_ms=5_000)
+    guarded.retained_data = {"n2": retained}
+    guarded.replaced["n3"] = [
+        Replaced(name="plain", transfer="whole", at_ms=9_000, size_bytes=70),
+        Replaced(name="/srv/files", transfer="partial", at_ms=2_000, paths=("a",)),
+    ]
+    assert 0 == guarded.run("volume snapshot create t_data")
+    rows = guarded.rows("volume aside ls")
+    names = [row["name"] for row in rows]
+    assert names == [x["name"] for x in guarded.rows("backup ls") if x["kind"] == "replaced"]
+    assert [(["plain"], "n3", 70), (["t_data"], "n2", None), (["/srv/files"], "n3", None)] == [
+        (row["volumes"], row["node"], row["size_bytes"]) for row in rows
+    ]
+    assert ("1970-01-01T00:00:09.000Z", None) == (rows[0]["since"], rows[0]["last_write"])
+
+    def opened(_client, plan, _tell):
+        raise Conflict(f"it would read {plan.origin.key}")
+
+    monkeypatch.setattr(opening, "opened", opened)
+    for name, key in zip(names, ("whole", "s.1.5", "partial"), strict=True):
+        assert CONFLICT == guarded.run(f"volume aside save {name} {guarded.folder}/data.tar")
+        assert f"it would read {key}" in guarded.err
+        assert 0 == guarded.run(f"volume aside rm {name} --yes")
+    assert ["snapshot"] == [row["kind"] for row in guarded.rows("backup ls")]
 
 
 def test_rm_says_that_the_copies_go_too(guarded):

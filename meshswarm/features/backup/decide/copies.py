@@ -276,7 +276,7 @@ def sources_named(view: View, copies: Sequence[Copy], name: str) -> list[Data]:
 
 
 def copy_named(copies: Sequence[Copy], name: str) -> Copy | None:
-    """Return the copy with this short name, or with the name that `volume` commands use."""
+    """Return the copy with this short name, or with its name on its node, as 0.6 printed it."""
     names = ((copy, copy.origin.key.rpartition("/")[2] if copy.origin else "") for copy in copies)
     return next((copy for copy, long in names if name in (copy.name, long or None)), None)
 
