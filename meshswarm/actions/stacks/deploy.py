@@ -48,7 +48,7 @@ from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, Depl
 from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import builds_for, part_of, with_rest
 from meshswarm.actions.stacks.verdicts import verdicts_of
-from meshswarm.actions.stacks.waiting_tasks import try_again, with_same_tasks
+from meshswarm.actions.stacks.waiting_tasks import try_again, with_completed_kept, with_same_tasks
 from meshswarm.actions.standby.examination import examine_databases
 from meshswarm.actions.standby.protection import settled, with_declared
 from meshswarm.actions.standby.snapshots import before_deploy
@@ -234,6 +234,7 @@ async def _fetched(
     part = await with_contents(client, before, loaded, part, tell, sends=True)
     await prefetch_images(client, before, with_rest(before, part, choices.only), fetch_s, tell)
     part = await with_kept_digests(client, before, part, fetch_s, tell)
+    part = await with_completed_kept(client, before, loaded, part)
     spec = await _examined(client, before, with_rest(before, part, choices.only), choices, tell)
     await check_data(client, loaded, part_of(spec, choices.only), choices, tell, pull_s=fetch_s)
     return part, spec

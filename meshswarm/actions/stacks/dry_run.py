@@ -27,6 +27,7 @@ from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import part_of, with_rest
 from meshswarm.actions.stacks.spec_changes import SpecChange, changes_of
 from meshswarm.actions.stacks.verdicts import verdicts_of
+from meshswarm.actions.stacks.waiting_tasks import with_completed_kept
 from meshswarm.actions.standby.distance import tell_of_far_standbys
 from meshswarm.actions.standby.examination import has_moved_tag
 from meshswarm.actions.standby.protection import protected, with_declared
@@ -294,6 +295,7 @@ async def dry_run(
         part = part_of(stack, choices.only)
         part = await with_contents(client, view, loaded, part, tell, sends=False)
         part = await with_kept_digests(client, view, part, None, ignore)
+        part = await with_completed_kept(client, view, loaded, part)
         await check_data(client, loaded, part, choices, tell)
         stack = with_rest(view, part, choices.only)
         files = [*trial_commands(view, loaded), *await sealed_again(client, view, loaded)]

@@ -6,11 +6,14 @@ from contextlib import suppress
 from attrs import evolve
 
 from meshswarm.actions.events import Tell, info
+from meshswarm.actions.stacks.contents import has_contents
 from meshswarm.actions.waiting.slots import slot_name
 from meshswarm.client import Client
+from meshswarm.compose.convert.dependencies import ONCE
+from meshswarm.compose.load import Loaded
 from meshswarm.control.rollouts.turns import policy_of
 from meshswarm.control.services.dependencies import runs_to_its_end
-from meshswarm.control.services.restart import restart_of, stays_down
+from meshswarm.control.services.restart import has_completed, restart_of, stays_down
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.control.services.slots import Slot
 from meshswarm.errors import Denied, Invalid, NotFound, Unavailable
@@ -18,7 +21,8 @@ from meshswarm.formats.wording import count
 from meshswarm.model.image import familiar
 from meshswarm.model.job import RunPhase
 from meshswarm.model.registry import images_needed
-from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.service import Condition, RestartCondition, RestartPolicy, Service, ServiceSpec
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.store.commands import RestartService, ResumeRollout, RetryService
 from meshswarm.store.handlers.files import is_as_asked
@@ -41,6 +45,43 @@ def with_same_tasks(
         if spec.name in unchanged
         or ((old := before.service_named(spec.name)) and is_as_asked(spec.task, old.spec.task))
     }
+
+
+async def with_completed_kept(
+    client: Client, before: View, loaded: Loaded, stack: StackSpec
+) -> StackSpec:
+    """Return the stack in which no completed service changes only because others wait for it.
+
+    Such a service gets another default for its restart policy, and any change would run it again.
+    """
+    awaited = {
+        dependency.service
+        for spec in specs_of(loaded.spec)
+        for dependency in spec.depends_on
+        if dependency.condition is Condition.COMPLETED
+    }
+    usual = RestartPolicy(condition=RestartCondition.ON_FAILURE)
+    earlier = (
+        evolve(spec, task=evolve(spec.task, restart=usual))
+        for spec in stack.services
+        if spec.name in awaited and spec.task.restart == ONCE
+    )
+    same = {spec.name: spec for spec in earlier if with_same_tasks(before, [spec], ())}
+    if not same:
+        return stack
+    view = await client.read(*_TABLES)
+    kept = {name: spec for name, spec in same.items() if await _is_done(client, view, loaded, name)}
+    return evolve(stack, services=tuple(kept.get(spec.name, spec) for spec in stack.services))
+
+
+async def _is_done(client: Client, view: View, loaded: Loaded, name: str) -> bool:
+    """Return whether the service has completed with the project's present configs and secrets."""
+    service = view.service_named(name)
+    if service is None or not await has_contents(client, loaded, service.spec.task):
+        return False
+    if (run := view.runs.get(service.id)) is not None:
+        return run.phase is RunPhase.COMPLETE
+    return all(has_completed(view, service, slot) for slot in slots_wanted(view, service))
 
 
 async def try_again(

@@ -298,7 +298,7 @@ _SERVICE: _Rows = (
     _yes(
         "restart",
         written(parse_text.restart),
-        "no, on-failure[:N], always or unless-stopped; default: restart until it completes",
+        "no, on-failure[:N], always or unless-stopped; default: on-failure, or no for a migration",
         empty_is_unset=True,
     ),
     _yes("scale", whole(0, MAX_COUNT), "Same as `deploy.replicas`"),

@@ -21,6 +21,9 @@ from meshswarm.model.service import (
 MAX_DEPENDENCIES = 100
 """The largest number of services that one service may wait for."""
 
+ONCE = RestartPolicy(condition=RestartCondition.NONE)
+"""The restart policy of a service that others wait for, unless its file names one."""
+
 CONDITIONS = {condition.value: condition for condition in Condition}
 
 
@@ -197,13 +200,16 @@ def _must_have_health(wait: Wait, section: Section, spec: ServiceSpec) -> None:
 def _ending(wait: Wait, key: str, section: Section, spec: ServiceSpec) -> ServiceSpec:
     """Return the service as one whose tasks may complete, because another service waits for that.
 
-    Unless the file sets a restart policy, tasks are then restarted only after a failure.
+    Unless the file sets a restart policy, a task runs once, as in Compose. A script that fails
+    halfway would otherwise repeat its first half.
     """
     restart = spec.task.restart
-    if spec.mode.is_job or restart.condition is not RestartCondition.ANY:
-        return spec
     deploy: Section | None = section.get("deploy")
     policy: Section | None = deploy.get("restart_policy") if deploy else None
+    if policy is None and "restart" not in section.places:
+        return evolve(spec, task=evolve(spec.task, restart=ONCE))
+    if spec.mode.is_job or restart.condition is not RestartCondition.ANY:
+        return spec
     if (policy and "condition" in policy.places) or "restart" in section.places:
         wait.place.cannot_run(
             f"`{wait.key:.80}` is restarted whenever it completes: write `on-failure` or `none` "

@@ -21,6 +21,8 @@ MIGRATION = """services:
 """
 WEB = "services: {web: {x-meshswarm: {runtime: process}, command: [serve, VERSION], KIND}}"
 KINDS = [
+    "labels: {restart: unsaid}",
+    "deploy: {mode: replicated-job}",
     'restart: "no"',
     'restart: "no", deploy: {update_config: {failure_action: continue}}',
     "deploy: {mode: replicated-job, restart_policy: {condition: none}}",
@@ -56,6 +58,7 @@ class Cluster(FakeClient):
             if self.failures and (is_due or (is_new and len(view.services) == 1)):
                 self.failures -= 1
                 status = evolve(status, state=TaskState.FAILED, since_ms=view.clock_ms)
+                status = evolve(status, exit_code=3, message="exited with code 3")
             elif is_due:
                 status = evolve(status, state=TaskState.COMPLETE, since_ms=view.clock_ms)
             report = TaskReport(task_id=task.id, status=status)
@@ -75,11 +78,29 @@ def test_a_late_failure_of_a_migration_ends_the_deploy_and_the_next_one_runs_it_
         began_ms = cluster.view.clock_ms
         assert cluster.deploy("b") == 1
         assert 8_000 < cluster.view.clock_ms - began_ms < 30_000
-        assert "shop_migrate.1 | connection lost" in capsys.readouterr().err
+        said = capsys.readouterr().err
+        assert "exited with code 3" in said
+        assert "shop_migrate.1 | connection lost" in said
         assert cluster.serving() == ([] if is_first else ["a"])
     assert (cluster.deploy("b"), cluster.serving()) == (0, ["b"])
     tasks = set(cluster.view.tasks)
     assert (cluster.deploy("b"), set(cluster.view.tasks)) == (0, tasks)
+
+
+@pytest.mark.parametrize("mode", ["replicated", "replicated-job"])
+def test_another_default_restart_policy_alone_does_not_run_a_migration_again(tmp_path, mode):
+    kind = f"deploy: {{mode: {mode}}}"
+    cluster = Cluster(tmp_path, MIGRATION, f"{kind}, restart: on-failure")  # as release 0.6 read it
+    assert cluster.deploy("a") == 0
+    tasks, cluster.text = set(cluster.view.tasks), MIGRATION.replace("KIND", kind)
+    assert (cluster.deploy("a"), set(cluster.view.tasks)) == (0, tasks)
+    plan = ["plan", "-f", str(cluster.file), "-p", "shop", "--exit-code"]
+    assert main(plan, cluster.connect) == 0
+    cluster.failures = 1
+    assert cluster.deploy("b") == 1
+    for _ in range(20):
+        cluster.view = cluster.on_change(cluster.view)
+    assert cluster.serving() == ["a"], "the failure was repeated, and then succeeded"
 
 
 @pytest.mark.parametrize("kind", ["restart: always", 'restart: "no"'])

@@ -74,6 +74,8 @@ def test_what_has_no_health_check_is_never_known_to_be_healthy() -> None:
 def test_what_is_waited_for_to_complete_is_not_restarted_then() -> None:
     wait = "depends_on: {init: {condition: service_completed_successfully}}"
     init, _ = loaded(_file(web=wait, init="")).spec.services
+    assert RestartCondition.NONE is init.task.restart.condition
+    init, _ = loaded(_file(web=wait, init="restart: on-failure")).spec.services
     assert RestartCondition.ON_FAILURE is init.task.restart.condition
     assert () == loaded(_file(web=wait, init="")).warnings
     vague = _file(web=wait, init="deploy: {restart_policy: {delay: 1s}}")
