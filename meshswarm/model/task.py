@@ -14,6 +14,9 @@ from attrs import Factory, field, frozen
 from meshswarm.ids import Index, NodeId, ServiceId, TaskId, Term, Version
 from meshswarm.model.resources import DeviceGrant
 
+SHORT_ID = 12
+"""How many characters of a container's id the engine uses as a name."""
+
 
 class TaskState(IntEnum):
     """The observed state. It only moves forward. The numbers have gaps for new states."""
@@ -188,6 +191,8 @@ class Task:
     """The devices of its node that the task has, from the moment it is placed there."""
     network_task: TaskId | None = None
     """The main container: the task whose network, processes or memory this sidecar shares."""
+    hostname: str = ""
+    """The container's host name; empty if the spec, the host or the engine provides it."""
     addresses: Mapping[str, str] = field(default=Factory(dict), hash=False)
     """The task's address in each network that spans hosts, from the moment it is placed."""
     desired: DesiredState = DesiredState.RUNNING

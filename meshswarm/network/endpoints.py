@@ -11,12 +11,9 @@ from meshswarm.ids import NodeId, ServiceId, TaskId
 from meshswarm.model.network import Port, Protocol
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.service import RuntimeKind, TaskSpec
-from meshswarm.model.task import DesiredState, Health, Reason, Task, TaskState
+from meshswarm.model.task import SHORT_ID, DesiredState, Health, Reason, Task, TaskState
 from meshswarm.store.lookups.ports import open_ports
 from meshswarm.store.view import View
-
-_SHORT_ID = 12
-"""How many characters of a container's id the engine uses as its host name."""
 
 
 class Standing(Enum):
@@ -162,8 +159,8 @@ def _is_unchecked(task: Task) -> bool:
 
 
 def _own_names(task: Task, spec: TaskSpec, node: Node | None) -> tuple[str, ...]:
-    """Return the container's name, its short id, and its host name if that has placeholders."""
-    names = [task.name, task.status.runtime_id[:_SHORT_ID]]
+    """Return the container's name, its short id, and its host name unless replicas share that."""
+    names = [task.name, task.status.runtime_id[:SHORT_ID], task.hostname]
     hostname = str(spec.options.get("hostname", ""))
     if node is not None and "{{" in hostname:
         names.append(partly_filled(hostname, task.placeholder_values(node.id, node.name)))

@@ -286,6 +286,8 @@ def _encoded(value: object) -> bytes:
 
 def _assignment_of(view: View, task: Task) -> Assignment:
     spec = running_spec(view, task)
+    if task.hostname:
+        spec = evolve(spec, options={**spec.options, "hostname": task.hostname})
     kept = kept_for(view, task) if spec.mounts and task.status.state < TaskState.STARTING else ()
     assignment = Assignment(
         task=task, spec=spec, kept_volumes=kept, volume_group=_group_id(view, task)

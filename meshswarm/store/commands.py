@@ -318,6 +318,7 @@ class CreateTask:
     devices: tuple[DeviceGrant, ...] = ()
     network_task: TaskId | None = None
     """The task whose network, processes or memory the new task shares."""
+    hostname: str = ""
 
 
 @frozen(kw_only=True)

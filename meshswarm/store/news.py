@@ -13,7 +13,7 @@ from meshswarm.model.git import SourceSpec
 from meshswarm.model.network import Wire
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.stack import Stack
-from meshswarm.model.task import TaskStatus
+from meshswarm.model.task import Task, TaskStatus
 from meshswarm.model.volume import HeldVolumes
 from meshswarm.model.volume_group import (
     Conversion,
@@ -28,6 +28,7 @@ from meshswarm.model.wal import ArchivedVolume
 from meshswarm.store.commands import (
     Batch,
     Command,
+    CreateTask,
     Group,
     PutService,
     RegisterNode,
@@ -83,6 +84,9 @@ NEWS = News()
 
 # Each route is ready by its own port.
 NEWS |= News(attributes={TaskStatus: frozenset({"closed_ports"})})
+
+# Containers keep their host names.
+NEWS |= News(attributes=dict.fromkeys((CreateTask, Task), frozenset({"hostname"})))
 
 # Nodes refuse plain traffic between public addresses.
 NEWS |= News(attributes={Wire: frozenset({"lacks_wireguard"})})

@@ -8,6 +8,7 @@ from meshswarm.control.scheduling.beside import judge_on, place_beside
 from meshswarm.control.scheduling.filters import granted, holds
 from meshswarm.control.scheduling.preempt import preempt_for
 from meshswarm.control.scheduling.sidecars import with_main_services
+from meshswarm.control.services.host_names import next_name
 from meshswarm.control.services.restart import Successor, restart_of, successor
 from meshswarm.control.services.slots import Slot, slots_of, was_interrupted, without_trials
 from meshswarm.control.volumes.transfer_locks import locked_nodes
@@ -192,6 +193,7 @@ def draft(
         reason = Reason.WAITS_FOR_PREDECESSOR
         message = f"waits until {before[-1].name} has stopped"
     desired = DesiredState.READY if message else DesiredState.RUNNING
+    serving = [task for task in slot.tasks if task.is_live and not replaces]
     return CreateTask(
         task_id=task_id,
         service_id=service.id,
@@ -200,6 +202,7 @@ def draft(
         revision=following.revision,
         node_id=node_id,
         network_task=main.id if main else None,
+        hostname=next_name(view, service.spec.name, slot, spec, serving),
         desired=DesiredState.FETCHED if replaces else desired,
         attempt=following.attempt,
         not_before_ms=following.not_before_ms,

@@ -143,6 +143,7 @@ def _created(view: View, command: CreateTask, rows_left: int | None = None) -> T
         node_id=command.node_id,
         devices=command.devices,
         network_task=command.network_task,
+        hostname=command.hostname,
         desired=command.desired,
         status=TaskStatus(
             state=TaskState.ASSIGNED if command.node_id else TaskState.PENDING,
@@ -176,6 +177,7 @@ def _assigned(view: View, command: AssignTask, fencing: Fencing, status: TaskSta
         node_id=command.node_id,
         devices=command.devices,
         network_task=task.network_task,
+        hostname=task.hostname,
         desired=task.desired,
         ending=task.ending,
         status=status,

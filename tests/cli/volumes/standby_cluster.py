@@ -151,7 +151,9 @@ class Cluster(FakeClient):
             self.started.append((task.service_name, spec.image, epoch))
         now_ms = self.view.clock_ms
         began_ms = task.status.started_at_ms or (now_ms if state > TaskState.READY else None)
-        status = TaskStatus(state=state, since_ms=now_ms, started_at_ms=began_ms)
+        status = TaskStatus(
+            state=state, since_ms=now_ms, started_at_ms=began_ms, runtime_id=task.id
+        )
         report = TaskReport(task_id=task.id, status=status)
         self.apply(ReportTasks(node_id=task.node_id, reports=(report,)))
 

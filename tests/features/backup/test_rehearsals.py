@@ -7,7 +7,7 @@ from meshswarm.actions.backups.rehearsing import release_of
 from meshswarm.errors import Conflict, Denied
 from meshswarm.features.backup.decide import rehearsals
 from meshswarm.features.backup.decide.copies import all_copies
-from meshswarm.features.backup.decide.trials import LEAST_SHARES, trial_spec
+from meshswarm.features.backup.decide.trials import LEAST_SHARES, named_trial, trial_spec
 from meshswarm.model.backup import EXCLUDE, OPEN_MS, REHEARSAL, Rehearsal, TrialResult
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import FileKind, FileUse
@@ -22,6 +22,7 @@ from meshswarm.store.assignments import _assignment_of
 from meshswarm.store.command_access import check_command
 from meshswarm.store.topics.backups import BeginRestores, CloseRestore, MarkOpened
 from meshswarm.store.topics.volume_groups import KeepSnapshot
+from meshswarm.store.view import View
 from tests.features.backup.test_copies import SHOP, of
 from tests.features.backup.test_decisions import World
 from tests.support.builders import node
@@ -208,3 +209,11 @@ def test_a_clone_is_rehearsed_only_on_its_own_node_and_within_the_overlay():
         planned(world, large, copy=copy, must_clone=True)
     with pytest.raises(Conflict, match="outside the overlay"):
         rehearsals.clone_node(StandbyWorld(node("a")).view, world.row)
+
+
+def test_a_trial_has_the_host_name_that_its_data_was_written_under():
+    world, row = world_with(DB), planned(StandbyWorld(), DB)
+    (task,) = (x for x in world.view.tasks.values() if x.service_name == DB.name and x.is_live)
+    for view in world.view, View():  # a new cluster has no task yet
+        trial = named_trial(view, DB, "shop_db.1", row)
+        assert task.hostname == trial.task.options["hostname"]

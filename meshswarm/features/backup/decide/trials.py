@@ -5,6 +5,7 @@
 
 from attrs import evolve
 
+from meshswarm.control.services.host_names import name_in_slot
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.model.backup import DRILL, TRIAL, Opening, Restore, trial_name
 from meshswarm.model.host_data import SPECIAL_FILES, is_of_host, is_within, path_of, paths_in
@@ -89,6 +90,13 @@ def revision_at(view: View, name: str, at_ms: int) -> ServiceSpec | None:
     )
     is_certain = number == service.revision or (number and number + 1 in kept)
     return evolve(service.spec, task=kept[number].task) if is_certain else None
+
+
+def named_trial(view: View, spec: ServiceSpec, slot: str, row: Restore) -> ServiceSpec:
+    """Return the `trial_spec` with the slot's host name, by which a program may find its data."""
+    if name := name_in_slot(view, spec.name, slot.rpartition(".")[2], spec.task):
+        spec = evolve(spec, task=evolve(spec.task, options={**spec.task.options, "hostname": name}))
+    return trial_spec(spec, slot, row)
 
 
 def trial_spec(spec: ServiceSpec, slot: str, row: Restore) -> ServiceSpec:

@@ -11,10 +11,10 @@ from meshswarm.features.backup.decide.rehearsals import may_end, patience_of, st
 from meshswarm.features.backup.decide.trials import (
     START_S,
     healthy_task,
+    named_trial,
     revision_at,
     slot_in,
     tasks_of,
-    trial_spec,
 )
 from meshswarm.features.backup.leader.saved_service import SavedService, saved_service
 from meshswarm.features.backup.leader.session import LONGEST_S, Session
@@ -194,7 +194,7 @@ async def _play(session: Session, row: Restore, spec: ServiceSpec) -> TrialResul
     must_end = row.rehearsal is not None and spec.name in row.rehearsal.migrations
     patience_s = patience_of(spec, must_end=must_end)
     reached = partial(_healthy, session, row, slot, patience_s, may_end=must_end or may_end(spec))
-    await session.propose(PutService(spec=trial_spec(spec, slot, row)))
+    await session.propose(PutService(spec=named_trial(session.view, spec, slot, row)))
     await _started(session, row, slot)
     began_s = clock()
     try:
@@ -226,7 +226,7 @@ async def _started(session: Session, row: Restore, slot: str) -> None:
 
 
 async def _try(session: Session, row: Restore, slot: str, spec: ServiceSpec) -> None:
-    await session.propose(PutService(spec=trial_spec(spec, slot, row)))
+    await session.propose(PutService(spec=named_trial(session.view, spec, slot, row)))
     check = spec.task.healthcheck
     patience_s = START_S + (check.start_period_s if check else 0)
     task = await _healthy(session, row, slot, patience_s)
