@@ -57,6 +57,11 @@ def differs_by_task(text: str) -> bool:
     return any(found[1] in TASK for found in _ANY.finditer(text))
 
 
+def differs_by_node(text: str) -> bool:
+    """Return whether the string depends on a task's node."""
+    return any(found[1] in NODE for found in _ANY.finditer(text))
+
+
 def with_labels(text: str, labels: Mapping[str, str]) -> str:
     """Return the string with the service's labels filled in. Other placeholders stay."""
     listed = " ".join(f"{name}:{value}" for name, value in sorted(labels.items()))

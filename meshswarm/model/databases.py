@@ -9,7 +9,7 @@ from attrs import frozen
 from meshswarm.model.given_names import Declared
 from meshswarm.model.host_data import is_within
 from meshswarm.model.service import TaskSpec
-from meshswarm.model.volume import DatabaseUse
+from meshswarm.model.volume import DatabaseUse, MountKind
 
 POSTGRES, MARIADB, MYSQL = "PostgreSQL", "MariaDB", "MySQL"
 
@@ -307,6 +307,20 @@ def program_of(task: TaskSpec) -> Program | None:
         if has_path or re.fullmatch(f"(.*/)?({program.images})", image):
             return program
     return None
+
+
+def volumes_with_data(task: TaskSpec) -> list[str]:
+    """Return the named volumes in which a known program may keep files that belong together."""
+    if (program := program_of(task)) is None:
+        return []
+    paths = [program.database_path, program.startup.path if program.startup else ""]
+    written = [x for x in task.mounts if x.kind is MountKind.VOLUME and not x.read_only]
+    at_paths = [
+        mount
+        for mount in written
+        if any(is_within(x, mount.target) or is_within(mount.target, x) for x in paths if x)
+    ]
+    return [mount.source for mount in at_paths or written if mount.source]
 
 
 def database_of(task: TaskSpec) -> str:

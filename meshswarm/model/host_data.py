@@ -7,6 +7,7 @@ from enum import Enum
 
 from attrs import evolve, frozen
 
+from meshswarm.formats.placeholders import differs_by_node, differs_by_task, partly_filled
 from meshswarm.model.rollout import UpdateOrder
 from meshswarm.model.service import Comparison, Mode, RestartCondition, ServiceSpec, TaskSpec
 from meshswarm.model.volume import LostNode, Mount, MountKind
@@ -158,6 +159,29 @@ def data_paths(service: ServiceSpec, task: TaskSpec | None = None) -> tuple[str,
     return tuple(dict.fromkeys(path for path in own if not is_shared_path(service, path)))
 
 
+def may_run_apart(service: ServiceSpec) -> bool:
+    """Return whether the service asks for no co-location. Each node then has its own volumes."""
+    return service.mode.is_global or service.labels.get(TOGETHER, "").lower() == "false"
+
+
+def common_volumes(service: ServiceSpec, task: TaskSpec | None = None) -> list[str]:
+    """Return the local volumes in which the service's tasks must see the same files as all others.
+
+    A name with a placeholder for the task or the node asks for separate volumes.
+    """
+    mounts = (mount for mount in (task or service.task).mounts if mount.kind is MountKind.VOLUME)
+    sources = [mount.source for mount in mounts if mount.source and not is_shared(mount)]
+    if not sources or may_run_apart(service):
+        return []
+    common = (name for name in sources if not differs_by_task(name) and not differs_by_node(name))
+    return sorted({partly_filled(name, {".Service.Name": service.name}) for name in common})
+
+
+def most_replicas(spec: ServiceSpec) -> int:
+    """Return how many replicas the service can have without a change by a user."""
+    return max(spec.autoscale.max, spec.replicas) if spec.autoscale else spec.replicas
+
+
 def fenced(service: ServiceSpec, task: TaskSpec) -> TaskSpec:
     """Return the task's spec, with `stop_after` if the task is the only writer of shared storage.
 
@@ -198,10 +222,9 @@ def is_sandboxed(task: TaskSpec) -> bool:
 
 def _may_run_twice(service: ServiceSpec, task: TaskSpec) -> bool:
     """Return whether the service's own settings let two of its tasks write at a time."""
-    most = service.autoscale.max if service.autoscale else service.replicas
     return (
         service.mode is not Mode.REPLICATED
-        or most > 1
+        or most_replicas(service) > 1
         or task.lost_after_s is not None
         or service.update.order is UpdateOrder.START_FIRST
         or 0 in (service.max_unavailable, service.max_unavailable_percent)

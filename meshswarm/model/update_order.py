@@ -4,7 +4,9 @@ from functools import lru_cache
 
 from attrs import evolve
 
-from meshswarm.model.host_data import is_of_host, path_of
+from meshswarm.formats.placeholders import partly_filled
+from meshswarm.model.databases import program_of
+from meshswarm.model.host_data import common_volumes, is_of_host, most_replicas, path_of
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
 from meshswarm.model.service import RestartCondition, ServiceSpec, TaskSpec
@@ -30,7 +32,15 @@ def may_overlap(spec: ServiceSpec) -> bool:
         return False
     if task.stop_after_s is not None or task.main_service is not None:
         return False
-    return not (any(map(_holds_data, task.mounts)) or _needs_own_place(task))
+    shared, own_name = shared_by_replicas(spec), {".Service.Name": spec.name}
+    own = (x for x in task.mounts if partly_filled(x.source or "", own_name) not in shared)
+    return not (any(map(_holds_data, own)) or _needs_own_place(task))
+
+
+def shared_by_replicas(spec: ServiceSpec) -> list[str]:
+    """Return the volumes that several tasks of the service use at once, so that one more can."""
+    volumes = common_volumes(spec) if most_replicas(spec) > 1 else []
+    return volumes if volumes and program_of(spec.task) is None else []
 
 
 def _holds_data(mount: Mount) -> bool:

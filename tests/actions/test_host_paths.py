@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshswarm.actions.checks.colocation import check_colocation, warn_of_apart
-from meshswarm.actions.checks.effect import volume_warnings
+from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.host_paths import locate
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.mesh.requests import Reply
@@ -167,11 +167,6 @@ def test_services_that_a_new_label_colocates_are_named_while_they_run_apart():
         ("", {"proxy": "volumes: ['/var/run/docker.sock:/s:ro']"}, "mounts /var/run/docker.sock"),
         ("", {"logs": "volumes: ['/var/lib/docker/containers/:/c:ro']"}, "only the containers of"),
         ("", {"web": f"{DB}, deploy: {{replicas: 2}}"}, "each host has its own files there"),
-        (
-            "volumes: {up: {}}",
-            {name: f"volumes: ['up:/up'], {on(name)}" for name in "ab"},
-            "shop_a and shop_b each get a volume shop_up of their own",
-        ),
     ],
 )
 def test_what_stays_within_one_host_is_warned_of(top, services, warning):
@@ -201,7 +196,7 @@ def test_another_path_in_place_of_one_with_data_is_warned_of(old, new, said):
     hosts, top = Hosts(), "volumes: {data: {}}"
     hosts.deploy(top, db=f"volumes: ['{old}:/data']")
     changed = stack_of(top, db=f"volumes: ['{new}:/data']")
-    (warning,) = volume_warnings(hosts.view, changed.services)
+    (warning,) = effect_of(hosts.view, changed.services).left
     assert said in warning
 
 

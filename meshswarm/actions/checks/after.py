@@ -3,12 +3,12 @@
 Only `warn_of_crowding` reads from the cluster. All else is pure.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 
 from attrs import evolve
 
 from meshswarm.actions.checks.colocation import warn_of_apart
-from meshswarm.actions.checks.effect import effect_of, volume_warnings
+from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.checks.network_warnings import (
     far_apart,
     in_one_line,
@@ -41,11 +41,6 @@ MAX_WARNINGS = 3
 """The most warnings about networks that are reported for each kind."""
 
 _SAME_PORT = "pairs of services use the same port"
-
-
-def warn_of_volumes(view: View, specs: Iterable[ServiceSpec], tell: Tell) -> None:
-    """Warn of the volumes of services that get these specs. `view` is from before the change."""
-    warn(tell, volume_warnings(view, specs))
 
 
 def warn_of_running(view: View, names: Collection[str], tell: Tell) -> None:

@@ -9,8 +9,13 @@ from contextlib import asynccontextmanager
 
 from attrs import evolve
 
-from meshswarm.actions.checks.colocation import changes_colocation, check_colocation, names_in
-from meshswarm.actions.checks.effect import Effect, effect_of, shared_volumes
+from meshswarm.actions.checks.colocation import (
+    changes_colocation,
+    check_colocation,
+    names_in,
+    refuse_second_database,
+)
+from meshswarm.actions.checks.effect import Effect, effect_of
 from meshswarm.actions.checks.network_specs import needs_check, refuse_stuck
 from meshswarm.actions.checks.routes import check_routes, check_routes_of
 from meshswarm.actions.checks.volume_groups import check_standby
@@ -66,9 +71,10 @@ def check_stack(view: View, stack: StackSpec, tell: Tell) -> None:
     refuse_changed_volumes(view, stack.services, stack.jobs)
     if needs_check(view, stack):
         refuse_stuck(view, stack)
+    refuse_second_database(view, specs_of(stack))
     check_colocation(view, specs_of(stack), names_in(view, stack.name), tell)
     check_standby(view, specs_of(stack), names_in(view, stack.name), tell)
-    _tell_effect(effect_of(view, specs_of(stack), stack.name), stack.services, tell)
+    _tell_effect(effect_of(view, specs_of(stack), stack.name), tell)
 
 
 def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None:
@@ -78,6 +84,7 @@ def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None
     scaled or corrected. `view` must have all tables of this module.
     """
     refuse_clashes(view, specs)
+    refuse_second_database(view, specs)
     for spec in specs:
         check_routes_of(view, spec, tell)
         refuse_changed_volumes(view, [spec])
@@ -90,11 +97,11 @@ def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None
             check_colocation(view, [spec], (), tell, is_whole=False)
     if specs:
         check_standby(view, specs, (), tell)
-        _tell_effect(effect_of(view, specs), specs, tell)
+        _tell_effect(effect_of(view, specs), tell)
 
 
-def _tell_effect(effect: Effect, specs: Sequence[ServiceSpec], tell: Tell) -> None:
-    warn(tell, [*effect.left, *effect.deleted, *shared_volumes(specs)])
+def _tell_effect(effect: Effect, tell: Tell) -> None:
+    warn(tell, [*effect.left, *effect.deleted])
 
 
 @asynccontextmanager

@@ -1,12 +1,12 @@
 """Say what binds new specs to a host or to each other, and refuse what cannot hold. Pure."""
 
 from collections.abc import Collection, Iterator, Sequence
-from itertools import combinations
 
 from meshswarm.actions.events import Tell, note, warn, warning
-from meshswarm.control.colocation.finding import ColocatedGroup, groups_of, most_replicas
+from meshswarm.control.colocation.finding import ColocatedGroup, groups_of
 from meshswarm.control.colocation.groups import (
     all_groups,
+    conflict_of,
     data_of,
     groups_in,
     obstacle,
@@ -16,7 +16,6 @@ from meshswarm.control.colocation.groups import (
 )
 from meshswarm.control.scheduling.filters import suits
 from meshswarm.control.standby.wanted import volumes_in
-from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
@@ -27,13 +26,14 @@ from meshswarm.model.host_data import (
     is_of_host,
     is_shared_path,
     is_within,
+    most_replicas,
     path_of,
 )
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import LostNode
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.volume_groups import groups_by_volume
-from meshswarm.store.lookups.volumes import places_of
+from meshswarm.store.lookups.volumes import database_volumes, parts_of, places_of
 from meshswarm.store.view import View
 
 MOST_NAMED = 8
@@ -52,6 +52,13 @@ _OF_ENGINE = (
 _SHARED = "for storage that all hosts share, see `meshswarm help volumes`"
 
 _KEEP_APART = "if they need not meet, write `x-meshswarm: {placement: {together: false}}` under one"
+
+_OWN_VOLUMES = "a name with `{{.Task.Slot}}` gives each replica a volume of its own"
+
+_SPLIT = (
+    "remove that rule, or put the volume on the network. If the tasks need not see the same files, "
+    f"{_OWN_VOLUMES}, and `x-meshswarm: {{placement: {{together: false}}}}` gives each node one"
+)
 
 
 def names_in(view: View, stack: str) -> set[str]:
@@ -84,25 +91,73 @@ def check_colocation(
 
     :raises Conflict: if co-located services cannot share a node, unless they run apart already.
     """
+    groups = groups_with(view, specs, gone)
+    for group in groups if has_several_hosts(view) or len(view.servers()) == 1 else ():
+        _refuse_split(view, group)
     if not has_several_hosts(view):
         return
-    for group in groups_with(view, specs, gone):
-        who, against = listed(group.names, most=MOST_NAMED), _against(view, group)
+    for group in groups:
+        who, against = _who(group), _against(view, group)
         present = groups_in(view).get(group.names[0])
         is_known = present is not None and {*group.names} <= {*present.names}
         if not against:
-            is_joint = all(member.standby and member.standby.is_joint for member in group.members)
-            if (is_whole or not is_known) and not is_joint:  # the verdict speaks of a joint group
+            if (is_whole or not is_known) and _is_news(group):
                 tell(note(f"{who} are kept on one node, since they {group.reasons()}"))
             continue
         text = f"{who} must run on one node, since they {group.reasons()}; but {against}"
+        way = _way_together(view, group)
         if present is None or not is_known or (is_whole and not _against(view, present)):
-            raise Conflict(text, hint=f"let them share a node; or, {_KEEP_APART}")
-        tell(warning(f"{text}; {_KEEP_APART}"))
+            raise Conflict(text, hint=way or f"let them share a node; or, {_KEEP_APART}")
+        tell(warning(f"{text}; {way or _KEEP_APART}"))
     if bound := [said for spec in specs if (said := _bound(view, spec, is_whole=is_whole))]:
         tell(note(f"paths of the host bind {listed(bound, most=MOST_NAMED)}; {_SHARED}"))
-    warn(tell, [*_split_paths(specs), *_split_volumes(view, specs), *_engine_users(specs)])
+    warn(tell, [*_split_paths(specs), *_engine_users(specs)])
     warn(tell, _paths_of_other_stacks(view, specs))
+
+
+def _who(group: ColocatedGroup) -> str:
+    names = listed(group.names, most=MOST_NAMED)
+    return names if len(group.names) > 1 else f"the replicas of {names}"
+
+
+def _is_news(group: ColocatedGroup) -> bool:
+    """Return whether a user may expect the tasks to spread. The verdict speaks of a joint group."""
+    if all(member.standby and member.standby.is_joint for member in group.members):
+        return False
+    has_replicas = any(most_replicas(member) > 1 for member in group.members)
+    return group.is_of_host or has_replicas or not group.volumes
+
+
+def _refuse_split(view: View, group: ColocatedGroup) -> None:
+    """Raise `Conflict` if a new rule would keep tasks apart that share a volume."""
+    present = groups_in(view).get(group.names[0])
+    if group.volumes and (against := conflict_of(group)) and not (present and conflict_of(present)):
+        text = f"{_who(group)} must run on one node, since they {group.reasons()}; but {against}"
+        raise Conflict(text, hint=_SPLIT)
+
+
+def _way_together(view: View, group: ColocatedGroup) -> str:
+    """Return what helps if the members share a volume, and cannot share a node; else ""."""
+    if not group.volumes:
+        return ""
+    if obstacle(group, view.servers()):
+        return _SPLIT
+    if split := [name for name in sorted(group.volumes) if len(parts_of(view, name)) > 1]:
+        return f"merge the parts with `meshswarm volume move {split[0]} --merge`"
+    return "first bring the data to a node that suits them all, with `meshswarm volume move`"
+
+
+def refuse_second_database(view: View, specs: Sequence[ServiceSpec]) -> None:
+    """Raise `Conflict` if a further replica of a known database would open the same files."""
+    present = {spec.name: spec for spec in specs_in(view)}
+    for spec in (spec for spec in specs if most_replicas(spec) > 1):
+        old = present.get(spec.name)
+        known = database_volumes(old) if old and most_replicas(old) >= most_replicas(spec) else ()
+        if volumes := [name for name in database_volumes(spec) if name not in known]:
+            raise Conflict(
+                f"{spec.name} would have several replicas on {volumes[0]}, which destroys its data",
+                hint=f"run one replica, which a standby can replace; or {_OWN_VOLUMES}",
+            )
 
 
 def changes_colocation(old: ServiceSpec, new: ServiceSpec) -> bool:
@@ -135,7 +190,7 @@ def warn_of_apart(view: View, stack: str, tell: Tell) -> None:
             names = " ".join(name for name in group.names if name in view.service_ids)
             tell(
                 warning(
-                    f"{listed(group.names, most=MOST_NAMED)} run on {_names(view, nodes)}, "
+                    f"{_who(group)} run on {_names(view, nodes)}, "
                     f"although they {group.reasons()}: "
                     f"`meshswarm service restart {names}` joins them"
                 )
@@ -161,6 +216,7 @@ def _against(view: View, group: ColocatedGroup) -> str:
     )
     joint = (member for member in group.members if member.standby and member.standby.is_joint)
     movable = {*groups_by_volume(view), *(name for spec in joint for name in volumes_in(spec, 1))}
+    movable -= {name for name in group.volumes if len(parts_of(view, name)) > 1}
     if len(named) > 1 and not all(name in movable for on in named for name in named[on]):
         return f"their data is on several nodes ({places})"
     if any(on in view.nodes and not suits_all(group)(view.nodes[on]) for on in named):
@@ -225,19 +281,6 @@ def _sees(spec: ServiceSpec, data: str) -> bool:
         for path in map(path_of, spec.task.mounts)
         if path and not is_shared_path(spec, path)
     )
-
-
-def _split_volumes(view: View, specs: Sequence[ServiceSpec]) -> Iterator[str]:
-    """Yield a sentence for two services with one volume whose constraints keep them apart."""
-    pinned = [spec for spec in specs if spec.task.constraints and not spec.mode.is_global]
-    for pair in combinations([spec for spec in pinned if volumes_of(spec.task)], 2):
-        first, second = (volumes_of(spec.task).keys() for spec in pair)
-        both = sorted(name for name in first & second if "{{" not in name)
-        if both and (against := _against(view, ColocatedGroup(members=pair, colocations=()))):
-            yield (
-                f"{pair[0].name} and {pair[1].name} each get a volume {both[0]} of their own, and "
-                f"do not see each other's files: {against}"
-            )
 
 
 def _engine_users(specs: Sequence[ServiceSpec]) -> Iterator[str]:

@@ -13,8 +13,8 @@ from meshswarm.actions.events import Tell, warning
 from meshswarm.control.colocation.groups import data_of, specs_in
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict
-from meshswarm.formats.placeholders import differs_by_task, partly_filled
-from meshswarm.formats.wording import count, listed
+from meshswarm.formats.placeholders import partly_filled
+from meshswarm.formats.wording import listed
 from meshswarm.model.host_data import data_paths, is_path, is_shared, path_of
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
@@ -141,16 +141,6 @@ def _named(places: set[Place]) -> str:
     return listed(sorted("/".join(filter(None, place)) for place in places), most=5)
 
 
-def volume_warnings(view: View, specs: Iterable[ServiceSpec]) -> list[str]:
-    """Return the warnings about services that are to get these specs. `view` is the state before
-    the change."""
-    rows = tuple(specs)
-    return [
-        *(warning for spec in rows for warning in data_left_behind(view, spec)),
-        *shared_volumes(rows),
-    ]
-
-
 def data_left_behind(view: View, spec: ServiceSpec) -> Iterator[str]:
     """Yield a sentence for each new volume or path that takes the place of one with data."""
     present = view.service_named(spec.name)
@@ -187,37 +177,6 @@ def _is_new(view: View, mount: Mount, spec: ServiceSpec) -> bool:
         return False
     rows = view.held_volumes.values()
     return all(name_for(_name_of(mount), spec.name, row.slot) not in places_of(row) for row in rows)
-
-
-def shared_volumes(specs: Iterable[ServiceSpec]) -> Iterator[str]:
-    """Yield a sentence about the services whose replicas on one node write to the same volume."""
-    found = [(spec, names) for spec in specs if (names := written_together(spec))]
-    if not found:
-        return
-    names = [name for _, several in found for name in several]
-    volumes = f"the volume{'s' if len(names) > 1 else ''} {in_words(names)}"
-    if len(found) == 1:
-        [(spec, _)] = found
-        who = f"{spec.name} has {count(spec.replicas, 'replica')}"
-    else:
-        who = f"{in_words([spec.name for spec, _ in found])} have several replicas each"
-    yield (
-        f"{who} that write to {volumes}: each node has a volume of its own, new ones are empty, "
-        "and replicas on one node write to the same one. Run one replica, or put {{.Task.Slot}} in "
-        "the volume's name"
-    )
-
-
-def written_together(spec: ServiceSpec) -> list[str]:
-    """Return the volumes to which several replicas of the service would write on one node."""
-    if spec.mode.is_global or spec.replicas < 2:
-        return []
-    written = {mount.source for mount in spec.task.mounts if not mount.read_only}
-    return [
-        volume
-        for volume in volumes_of(spec.task)
-        if volume in written and not differs_by_task(volume)
-    ]
 
 
 # --- volumes whose data is gone when a rollback starts their service ------------------------------

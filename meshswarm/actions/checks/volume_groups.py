@@ -4,12 +4,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from meshswarm.actions.checks.colocation import MOST_NAMED, has_several_hosts
 from meshswarm.actions.events import Tell, note, warning
-from meshswarm.control.colocation.finding import (
-    ColocatedGroup,
-    groups_of,
-    most_replicas,
-    partners_of,
-)
+from meshswarm.control.colocation.finding import ColocatedGroup, groups_of, partners_of
 from meshswarm.control.colocation.groups import specs_in
 from meshswarm.control.scheduling.filters import BY_NODE, first_refusal, offers_runtime
 from meshswarm.control.scheduling.loads import Load
@@ -29,7 +24,14 @@ from meshswarm.features.standby.launch import faults_of
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model import postgres
-from meshswarm.model.host_data import data_paths, fenced, is_sandboxed, is_shared_data
+from meshswarm.model.host_data import (
+    data_paths,
+    fenced,
+    is_sandboxed,
+    is_shared_data,
+    may_run_apart,
+    most_replicas,
+)
 from meshswarm.model.network import NetworkMode
 from meshswarm.model.node import Node
 from meshswarm.model.service import RuntimeKind, ServiceSpec
@@ -44,7 +46,7 @@ from meshswarm.store.lookups.group_prospects import copies_in_words, released_co
 from meshswarm.store.lookups.streams import can_keep, streamed, why_no_groups
 from meshswarm.store.lookups.volume_groups import groups_by_volume, sorted_groups, volume_groups_of
 from meshswarm.store.lookups.volume_transfers import name_of
-from meshswarm.store.lookups.volumes import name_for, places_of, unnamed_home
+from meshswarm.store.lookups.volumes import name_for, parts_of, places_of, unnamed_home
 from meshswarm.store.view import View
 
 HELP = "meshswarm help standby"
@@ -176,7 +178,12 @@ class _Layout:
             name in groups and groups[name].primary == on for name, on in places
         )
         can_meet |= wanted.is_joint and self._can_gather(places, wanted)
-        if len({on for _, on in places}) > 1 and not can_meet:
+        if split := [name for name in sorted(wanted.names) if len(parts_of(self.view, name)) > 1]:
+            yield Conflict(
+                f"{split[0]} is split over several nodes",
+                hint=f"merge the parts: meshswarm volume move {split[0]} --merge",
+            )
+        elif len({on for _, on in places}) > 1 and not can_meet:
             yield Conflict(
                 f"volumes with one standby must be on one node, but there is {listed(said)}",
                 hint="bring them together with `meshswarm volume move`, or remove an outdated one "
@@ -290,11 +297,14 @@ def faults_of_member(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
         yield "would start empty on a lost node, despite the standby", "remove `on_lost_node`"
     if own and task.stop_after_s is not None:
         yield "sets `stop_after`, but a standby has its own lease", "remove `stop_after`"
-    if most_replicas(spec) > 1 and (common := sorted({*own} & {*volumes_in(spec, 2)})):
+    common = sorted({*own} & {*volumes_in(spec, 2)}) if most_replicas(spec) > 1 else []
+    if common and may_run_apart(spec):
         yield (
-            f"would have several replicas on {common[0]}, and a standby allows only one",
-            "run one replica, or deploy it with `x-meshswarm: {volumes: {standby: false}}`",
+            f"would have {common[0]} on several nodes, and a standby copies only one",
+            "remove `together: false`, or run one replica",
         )
+    elif common and streamed([spec]):
+        yield f"would have several replicas on {common[0]}", "run one replica"
 
 
 def new_faults(

@@ -22,7 +22,6 @@ from meshswarm.actions.stacks.prefetch import declared_volumes
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_namespaces import with_services
 from meshswarm.compose.load import Loaded
-from meshswarm.control.colocation.finding import most_replicas
 from meshswarm.control.colocation.groups import specs_in
 from meshswarm.control.scheduling.filters import suits
 from meshswarm.control.scheduling.fit import WITHOUT_COMPANY, fits
@@ -33,7 +32,7 @@ from meshswarm.control.volumes.host_volumes import writes_data
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats.wording import listed
 from meshswarm.model.given_names import Declared, given_name, unnamed, with_given_names
-from meshswarm.model.host_data import is_within
+from meshswarm.model.host_data import common_volumes, is_within, most_replicas
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.service import RuntimeKind, ServiceSpec
 from meshswarm.model.stack import specs_of
@@ -224,14 +223,19 @@ def _kind_for(view: View, spec: ServiceSpec) -> StandbyPolicy:
 def _can_have_one(view: View, spec: ServiceSpec, tell: Tell) -> bool:
     """Return whether the service's own spec allows a standby, and warn if it does not."""
     faults = [*faults_of_member(spec)]
-    if most_replicas(spec) > 1 and _recorded(view, spec) is None:
-        faults.append(("has several replicas", "give it `standby: true` if it needs one"))
+    if not _is_on_one_node(spec) and _recorded(view, spec) is None:
+        faults.append(("has a volume for each replica", "give it `standby: true` if it needs one"))
     suited = sum(map(suits(spec.task) or bool, view.servers()))
     if suited == 1 < len(view.servers()) and _recorded(view, spec) is None:
         faults.append(("may run on only one node", "loosen its constraints if it needs one"))
     for text, hint in faults[:1]:
         tell(warning(f"{spec.name} gets no standby, since it {text}; {hint}"))
     return not faults
+
+
+def _is_on_one_node(spec: ServiceSpec) -> bool:
+    """Return whether the service has one replica, or replicas that share a volume."""
+    return most_replicas(spec) <= 1 or bool(common_volumes(spec))
 
 
 def _without_faults(view: View, stack: str, written: Specs, chosen: Specs, tell: Tell) -> Specs:
@@ -258,7 +262,7 @@ def _joined(view: View, stack: str, specs: Specs, tell: Tell) -> Mapping[str, Se
     joint = {
         name: evolve(spec, standby=evolve(spec.standby, is_joint=True))
         for name, spec in specs.items()
-        if spec.standby and not spec.standby.streams and most_replicas(spec) <= 1
+        if spec.standby and not spec.standby.streams and _is_on_one_node(spec)
     }
     was_joint = {spec.name for spec in specs_in(view) if spec.standby and spec.standby.is_joint}
     if len(joint) < 2 or not (why := _why_apart(view, stack, specs | joint, [*joint.values()])):
@@ -277,8 +281,9 @@ def _why_apart(view: View, stack: str, specs: Specs, joint: Sequence[ServiceSpec
         return error.message
     for _, fault in new_faults(view, everyone, gone):
         return fault.message
-    unit = Unit(tasks=tuple((spec.name, spec.task) for spec in joint if not spec.mode.is_job))
-    alone = [Unit(tasks=(task,)) for task in unit.tasks]
+    lasting = (spec for spec in joint if not spec.mode.is_job)
+    alone = [Unit(tasks=((spec.name, spec.task),) * max(1, spec.replicas)) for spec in lasting]
+    unit = Unit(tasks=tuple(task for own in alone for task in own.tasks))
     if all(_has_node(view, unit) for unit in alone) and not _has_node(view, unit):
         return "no node has the capacity for all of them"
     return ""

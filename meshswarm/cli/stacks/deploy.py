@@ -5,7 +5,6 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.checks.after import warn_of_volumes
 from meshswarm.actions.stacks.deploy import deploy as deploy_stack
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import find_project, load
@@ -42,7 +41,6 @@ from meshswarm.errors import NotFound, Unavailable
 from meshswarm.formats.wording import count
 from meshswarm.model.resolve import Resolve
 from meshswarm.reports.plain import plain
-from meshswarm.store.view import View
 lazy from meshswarm.actions.stacks.dry_run import Planned
 lazy from meshswarm.actions.stacks.dry_run import dry_run as try_out
 
@@ -154,7 +152,6 @@ def show_changes(options: Options, loaded: Loaded, choices: Choices) -> None:
             raise
         say(f"warning: the file is not compared with a cluster: {error.message}")
         services = loaded.spec.services
-        warn_of_volumes(View(), services, options.on_notice)
         plan = Planned(
             changes={service.name: count(service.replicas, "replica") for service in services}
         )

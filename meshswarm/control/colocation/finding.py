@@ -1,6 +1,6 @@
 """Define which services must share a node.
 
-The scheduler follows volumes, namespaces and affinities by rules of its own. It places a
+The scheduler follows namespaces and affinities by rules of its own. It places a
 `ColocatedGroup` as one. `bonds_of` states the result of both, slot by slot: slots with a common
 bond move together. Volume groups (`units_of`) and moves of volumes (`scheduling.units`) are both
 derived from it.
@@ -15,11 +15,13 @@ from typing import Any
 from attrs import field, frozen
 
 from meshswarm.model.host_data import (
-    TOGETHER,
+    common_volumes,
     data_paths,
     is_of_host,
     is_shared,
     is_shared_path,
+    may_run_apart,
+    most_replicas,
     path_of,
 )
 from meshswarm.model.network import NetworkMode
@@ -34,13 +36,15 @@ _OF_ENGINE = frozenset(mode.value for mode in NetworkMode)
 
 @frozen(kw_only=True)
 class Colocation:
-    """A reason why some services must run on one node."""
+    """A reason why all tasks of some services must run on one node."""
 
     services: tuple[str, ...]
     reason: str
     """The end of a sentence that begins with "they"."""
     is_of_host: bool = True
     """Whether they meet at a path, network, address or volume group of their host."""
+    volume: str = ""
+    """The named volume that they share, if that is the reason."""
 
 
 @frozen(kw_only=True)
@@ -61,6 +65,11 @@ class ColocatedGroup:
     def is_of_host(self) -> bool:
         """Whether some members meet at a path, network or address of their host."""
         return any(colocation.is_of_host for colocation in self.colocations)
+
+    @cached_property
+    def volumes(self) -> frozenset[str]:
+        """The named volumes that several tasks of the members share."""
+        return frozenset(filter(None, (colocation.volume for colocation in self.colocations)))
 
     def reasons(self, name: str | None = None) -> str:
         """Return why the group, or one member, is co-located, as a part of a sentence."""
@@ -92,6 +101,7 @@ def groups_of(specs: Iterable[ServiceSpec], spanning: Collection[str] = ()) -> l
         for colocation in (*_by_paths(stack), *_by_host_network(stack))
     ]
     colocations += [colocation for stack in stacks for colocation in _by_joint_data(stack)]
+    colocations += _by_volumes(able)
     if not colocations and not any(spec.standby for spec in able):
         return []
     # The scheduler has rules of its own for these pairs. They join a group so that both agree.
@@ -103,7 +113,11 @@ def groups_of(specs: Iterable[ServiceSpec], spanning: Collection[str] = ()) -> l
         )
         for names, own in _connected([*colocations, *further])
     )
-    return [group for group in found if group.is_of_host or _follows_takeovers(group.members)]
+    return [
+        group
+        for group in found
+        if group.is_of_host or group.volumes or _follows_takeovers(group.members)
+    ]
 
 
 def _follows_takeovers(specs: Sequence[ServiceSpec]) -> bool:
@@ -178,8 +192,8 @@ def _stack_of(spec: ServiceSpec) -> str:
 
 
 def _can_be_colocated(spec: ServiceSpec) -> bool:
-    is_free = spec.mode.is_global or spec.labels.get(TOGETHER, "").lower() == "false"
-    return spec.task.runtime is RuntimeKind.DOCKER and spec.backup is None and not is_free
+    is_container = spec.task.runtime is RuntimeKind.DOCKER and spec.backup is None
+    return is_container and not may_run_apart(spec)
 
 
 def _defined_networks(specs: Iterable[ServiceSpec]) -> set[str]:
@@ -256,29 +270,35 @@ def _by_joint_data(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
         yield Colocation(services=names, reason="share a standby")
 
 
+def _by_volumes(specs: Sequence[ServiceSpec]) -> Iterator[Colocation]:
+    """Yield a `Colocation` for each named volume that several tasks mount, in any stack."""
+    users: dict[str, list[ServiceSpec]] = {}
+    for spec in specs:
+        for volume in common_volumes(spec):
+            users.setdefault(volume, []).append(spec)
+    for volume, some in sorted(users.items()):
+        if len(some) > 1 or not _is_single(some[0]):
+            names, reason = tuple(spec.name for spec in some), f"share the volume {volume}"
+            yield Colocation(services=names, reason=reason, is_of_host=False, volume=volume)
+
+
 def _has_host_network(spec: ServiceSpec) -> bool:
     names = (use.name for use in spec.task.networks if use.external)
     return spec.task.network_mode is NetworkMode.HOST or NetworkMode.HOST.value in names
 
 
 def _by_other_rules(stack: Sequence[ServiceSpec]) -> Iterator[Colocation]:
-    """Yield a `Colocation` for each shared namespace, required affinity and named volume."""
+    """Yield a `Colocation` for each shared namespace and required affinity."""
     names, single = (
         {service.name for service in stack},
         {service.name for service in stack if _is_single(service)},
     )
-    volumes: dict[str, dict[str, None]] = {}
     colocation = partial(Colocation, is_of_host=False)
     for spec in stack:
         if (main := spec.task.main_service) is not None and main in names:
             yield colocation(services=(spec.name, main), reason=f"share their {spec.task.shared}")
         for name in filter(single.__contains__, partners_of(spec)):
             yield colocation(services=(spec.name, name), reason="have an affinity")
-        for volume in _local_volumes(spec) if spec.name in single else ():
-            volumes.setdefault(volume, {})[spec.name] = None
-    for volume, users in sorted(volumes.items()):
-        if len(users) > 1 and "{{" not in volume:
-            yield colocation(services=tuple(users), reason=f"share the volume {volume}")
 
 
 def partners_of(spec: ServiceSpec) -> list[str]:
@@ -293,11 +313,6 @@ def _local_volumes(spec: ServiceSpec) -> list[str]:
 
 def _is_single(spec: ServiceSpec) -> bool:
     return most_replicas(spec) <= 1
-
-
-def most_replicas(spec: ServiceSpec) -> int:
-    """Return how many replicas the service can have without a change by a user."""
-    return spec.autoscale.max if spec.autoscale else spec.replicas
 
 
 def _connected(colocations: Sequence[Colocation]) -> list[tuple[set[str], list[Colocation]]]:

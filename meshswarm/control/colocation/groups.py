@@ -2,21 +2,29 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from operator import is_
+from operator import attrgetter, is_
 from typing import cast
 
-from meshswarm.control.colocation.finding import ColocatedGroup, groups_of, most_replicas
+from meshswarm.control.colocation.finding import ColocatedGroup, groups_of
 from meshswarm.control.scheduling.filters import suits
 from meshswarm.control.scheduling.loads import fixed_ports
 from meshswarm.ids import NodeId
-from meshswarm.model.host_data import data_paths, is_shared
+from meshswarm.model.host_data import data_paths, is_shared, may_run_apart, most_replicas
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.task import Reason, Task, TaskState
-from meshswarm.model.volume import LostNode, MountKind
+from meshswarm.model.volume import HeldVolumes, LostNode, MountKind
 from meshswarm.store.lookups.ports import PortUsers
 from meshswarm.store.lookups.restored import awaits_restore
-from meshswarm.store.lookups.volumes import name_for, owner_of, places_of
+from meshswarm.store.lookups.volumes import (
+    RESTORED,
+    name_for,
+    names_on,
+    owner_of,
+    places_of,
+    rows_with,
+    slot_order,
+)
 from meshswarm.store.view import View
 
 _LACKING = (Reason.NETWORK_FAILED, Reason.MOUNT_FAILED)
@@ -72,7 +80,7 @@ def group_of(view: View, service: Service) -> ColocatedGroup | None:
     """
     groups = groups_in(view)
     group = groups.get(owner_of(view, service)) if groups else None
-    if group is None or _conflict(group) or not (common := common_nodes(view, group)):
+    if group is None or conflict_of(group) or not (common := common_nodes(view, group)):
         return None
     if (suited := suits(service.spec.task)) is None:
         return group
@@ -99,7 +107,7 @@ def suits_all(group: ColocatedGroup) -> Callable[[Node], bool]:
 
 def obstacle(group: ColocatedGroup, nodes: Iterable[Node]) -> str:
     """Return which rule of its members forbids that the group runs on one node; "" if none does."""
-    if conflict := _conflict(group):
+    if conflict := conflict_of(group):
         return conflict
     if any(map(suits_all(group), nodes)):
         return ""
@@ -110,7 +118,7 @@ def obstacle(group: ColocatedGroup, nodes: Iterable[Node]) -> str:
     return "no node suits all of them" + (f" ({named})" if named else "")
 
 
-def _conflict(group: ColocatedGroup) -> str:
+def conflict_of(group: ColocatedGroup) -> str:
     """Return why the members' tasks cannot share any node; "" if they can."""
     return _kept(group, "conflict", (), lambda: next(_conflicts(group), ""))
 
@@ -137,24 +145,62 @@ def _conflicts(group: ColocatedGroup) -> Iterator[str]:
 
 
 def data_of(view: View, group: ColocatedGroup) -> Mapping[NodeId, Sequence[str]]:
-    """Return the volumes and paths for which the members' first slots wait, by their nodes."""
+    """Return the volumes and paths for which the members' slots wait, by their nodes."""
     tables = view.held_volumes, view.nodes, view.services, view.clock_ms
     return _kept(group, "data", tables, lambda: _data_of(view, group))
 
 
 def _data_of(view: View, group: ColocatedGroup) -> dict[NodeId, list[str]]:
+    places = [
+        (name, node_id)
+        for spec in group.members
+        for slot in map(str, range(1, max(1, spec.replicas if group.volumes else 1) + 1))
+        if (held := view.held_volumes.get(f"{spec.name}.{slot}")) is not None
+        for name, node_id in sorted(places_of(held).items())
+        if name in _data_names(spec, slot) - group.volumes and _waits_for(view, spec, node_id)
+    ]
+    common = ((name, on) for name in sorted(group.volumes) for on in _nodes_with(view, group, name))
     found: dict[NodeId, list[str]] = {}
-    for spec in group.members:
-        held = view.held_volumes.get(f"{spec.name}.1")
-        used = _data_names(spec) if held is not None else set()
-        for name, node_id in sorted(places_of(held).items()) if held is not None else ():
-            node = view.nodes.get(node_id)
-            is_lost = node is None or node.state is NodeState.DOWN
-            is_given_up = is_lost and spec.on_lost_node is LostNode.EMPTY
-            is_given_up &= not awaits_restore(view, node_id)
-            if name in used and not is_given_up and name not in found.get(node_id, ()):
-                found.setdefault(node_id, []).append(name)
+    for name, node_id in dict.fromkeys((*common, *places)):
+        found.setdefault(node_id, []).append(name)
     return found or _unnamed_of(view, group)
+
+
+def _waits_for(view: View, spec: ServiceSpec, node_id: NodeId) -> bool:
+    """Return whether the service needs its data on this node, and may not start empty."""
+    node = view.nodes.get(node_id)
+    is_lost = node is None or node.state is NodeState.DOWN
+    return spec.on_lost_node is LostNode.WAIT or not is_lost or awaits_restore(view, node_id)
+
+
+def _nodes_with(view: View, group: ColocatedGroup, volume: str) -> list[NodeId]:
+    """Return the nodes that have a volume of several tasks: one at most, unless it is split.
+
+    If no slot waits for the volume, its last user counts. That may be a removed service or a
+    restore.
+    """
+
+    def node_of(row: HeldVolumes) -> NodeId:
+        return places_of(row)[volume]
+
+    users = {spec.name: spec for spec in group.members if volume in _data_names(spec, "1")}
+    rows = sorted(rows_with(view, volume), key=slot_order)
+    waiting = {name for name, spec in users.items() if spec.on_lost_node is LostNode.WAIT}
+    if own := [row for row in rows if row.service in waiting]:
+        return list(dict.fromkeys(map(node_of, own)))
+    rows = [
+        row
+        for row in rows
+        if (row.slot.isdecimal() or row.slot == RESTORED)
+        and (row.service in users or not _has_volumes_apart(view, row))
+        and any(_waits_for(view, spec, node_of(row)) for spec in users.values())
+    ]
+    return [node_of(max(rows, key=attrgetter("placed_at")))] if rows else []
+
+
+def _has_volumes_apart(view: View, held: HeldVolumes) -> bool:
+    service = view.service_named(held.service)
+    return service is not None and may_run_apart(service.spec)
 
 
 def _unnamed_of(view: View, group: ColocatedGroup) -> dict[NodeId, list[str]]:
@@ -172,7 +218,7 @@ def _unnamed_of(view: View, group: ColocatedGroup) -> dict[NodeId, list[str]]:
     return found
 
 
-def _data_names(spec: ServiceSpec) -> set[str]:
+def _data_names(spec: ServiceSpec, slot: str) -> set[str]:
     volumes = (mount for mount in spec.task.mounts if mount.kind is MountKind.VOLUME)
     names = [
         mount.source
@@ -180,7 +226,29 @@ def _data_names(spec: ServiceSpec) -> set[str]:
         if mount.source and not (mount.external or is_shared(mount))
     ]
     names += data_paths(spec) if spec.on_lost_node is LostNode.WAIT else ()
-    return {name_for(name, spec.name, "1") for name in names}
+    return {name_for(name, spec.name, slot) for name in names}
+
+
+def node_being_left(view: View, group: ColocatedGroup) -> Node | None:
+    """Return a node that a member's task must leave, while it could still write the first data.
+
+    If other tasks started elsewhere meanwhile, the volume would be split.
+    """
+    for spec in group.members if group.volumes else ():
+        has_data = not group.volumes.isdisjoint(_data_names(spec, "1"))
+        for task in tasks_named(view, spec.name) if has_data else ():
+            node = view.nodes.get(task.node_id or NodeId(""))
+            if node is None or node.state is NodeState.DOWN or task.status.state.is_terminal:
+                continue
+            if task.leaves or not task.is_live or node.availability is Availability.DRAIN:
+                return node
+    return None
+
+
+def has_own_part(view: View, group: ColocatedGroup, name: str, slot: int, node_id: NodeId) -> bool:
+    """Return whether the member's slot has used one of the group's common volumes on this node."""
+    held = view.held_volumes.get(f"{name}.{slot}")
+    return held is not None and not group.volumes.isdisjoint(names_on(held, node_id))
 
 
 def tasks_in(view: View, group: ColocatedGroup) -> Iterator[Task]:
@@ -277,6 +345,8 @@ def is_apart(view: View, task: Task) -> bool:
     service, node = view.services.get(task.service_id), view.nodes.get(task.node_id or NodeId(""))
     if service is None or node is None or (group := group_of(view, service)) is None:
         return False
+    if has_own_part(view, group, task.service_name, task.slot, node.id):
+        return False
     data = data_of(view, group)
     if data:
         return len(data) == 1 and node.id not in data
@@ -293,4 +363,5 @@ def company_in_words(group: ColocatedGroup, name: str) -> str:
     """Return with which services a member runs on one node and why, as a part of a sentence."""
     others = [other for other in group.names[:4] if other != name]
     more = f" and {len(group.names) - 4} more" if len(group.names) > 4 else ""
-    return f"runs with {', '.join(others[:3])}{more}, since they {group.reasons(name)}"
+    company = ", ".join(others[:3]) or "its other replicas"
+    return f"runs with {company}{more}, since they {group.reasons(name)}"

@@ -24,14 +24,15 @@ from meshswarm.control.services.fallback_spec import needs_more, old_spec
 from meshswarm.control.services.restart import stays_down
 from meshswarm.control.services.slots import Slot, is_outdated
 from meshswarm.control.volumes.homes import home_of
-from meshswarm.control.volumes.host_volumes import shares_volume
+from meshswarm.control.volumes.host_volumes import contested_volumes
 from meshswarm.model.host_data import data_paths
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
-from meshswarm.model.update_order import in_effect
+from meshswarm.model.update_order import in_effect, shared_by_replicas
 from meshswarm.store.lookups.vitals import awaits_answers
+from meshswarm.store.lookups.volumes import parts_of
 from meshswarm.store.view import View
 
 SETTLE_MS = 2_000
@@ -263,7 +264,8 @@ def _allowance(
 def starts_first(view: View, service: Service, slot: Slot) -> bool:
     """Return whether the slot's new task starts beside the old one.
 
-    It does not if the old task is unhealthy, or if both would use the same volume or path.
+    It does not if the old task is unhealthy, or if both would use the same path, or a volume that
+    the service's replicas do not share anyway.
     """
     policy = policy_of(view, service)
     if policy.order is UpdateOrder.STOP_FIRST or slot.live is None:
@@ -276,7 +278,11 @@ def starts_first(view: View, service: Service, slot: Slot) -> bool:
         return False  # an engine may be unable to have the old and the new network at once
     if set(data_paths(service.spec, old)) & set(data_paths(service.spec, new)):
         return False
-    return not shares_volume(old, new, service.spec.name, str(slot.number))
+    shared = shared_by_replicas(service.spec)
+    return all(
+        name in shared and len(parts_of(view, name)) <= 1
+        for name in contested_volumes(old, new, service.spec.name, str(slot.number))
+    )
 
 
 def obstacle(state: PassState, service: Service, slot: Slot) -> str:

@@ -36,7 +36,7 @@ from meshswarm.store.lookups.volume_transfers import (
     tasks_using,
     transfer_using,
 )
-from meshswarm.store.lookups.volumes import places_of, slot_of
+from meshswarm.store.lookups.volumes import places_of, rows_with, slot_of
 from meshswarm.store.topics.volume_groups import ShapeVolumeGroup
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
@@ -105,7 +105,7 @@ def stop_in_order(state: PassState, tasks: Sequence[Task]) -> None:
 
 def holders_of(state: PassState, name: str) -> set[NodeId]:
     """Return the nodes on which a volume of this name has held data."""
-    return {places_of(held)[name] for held in state.volume_users.held(state.view, name)}
+    return {places_of(held)[name] for held in rows_with(state.view, name)}
 
 
 def nodes_with(state: PassState, wanted: Wanted) -> set[NodeId]:

@@ -1,9 +1,8 @@
 """Place each slot on the node that has its volumes.
 
 A slot goes back to the node whose volumes it used last, and waits for that node until a user
-forgets the volumes. The first slot of another service that mounts the same volume goes there too.
-Further slots start anywhere: each node has its own volume of that name. Co-located services
-(`control.colocation`) have one home together.
+forgets the volumes. Every other slot that mounts the same volume goes there too. Co-located
+services (`control.colocation`) have one home together, also before their first start.
 """
 
 import shlex
@@ -14,7 +13,14 @@ from attrs import evolve
 
 from meshswarm.control.colocation.choice import first_node, node_in_use
 from meshswarm.control.colocation.finding import ColocatedGroup
-from meshswarm.control.colocation.groups import common_nodes, company_in_words, data_of, group_of
+from meshswarm.control.colocation.groups import (
+    common_nodes,
+    company_in_words,
+    data_of,
+    group_of,
+    has_own_part,
+    node_being_left,
+)
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.filters import Refusal, suits
 from meshswarm.control.scheduling.fit import misfit
@@ -28,15 +34,22 @@ from meshswarm.control.standby.wanted import is_being_joined
 from meshswarm.control.volumes.home import Home
 from meshswarm.control.volumes.host_volumes import data_for, held_by, is_given_up, is_lost
 from meshswarm.ids import NodeId
-from meshswarm.model.host_data import is_path
+from meshswarm.model.host_data import common_volumes, is_path
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Task
-from meshswarm.model.volume import OF_COMPOSE
+from meshswarm.model.volume import OF_COMPOSE, LostNode
 from meshswarm.store.lookups.restored import awaits_restore
 from meshswarm.store.lookups.volume_groups import drain_by_ms, group_among, groups_by_volume
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using
-from meshswarm.store.lookups.volumes import awaits_carrying, owner_of, places_of, slot_of
+from meshswarm.store.lookups.volumes import (
+    awaits_carrying,
+    owner_of,
+    parts_of,
+    places_of,
+    rows_with,
+    slot_of,
+)
 from meshswarm.store.view import View
 
 FIRST_SLOT = 1
@@ -50,10 +63,10 @@ MOST_NODES = 5
 def home_of(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
     """Return the nodes of a slot's data or of its group; None if the slot may start anywhere."""
     home = _data_home(state, service, slot, spec)
-    if not slot or spec.main_service is not None or (home and home.is_firm):
+    if not slot or spec.main_service is not None:
         return home
     group = group_of(state.view, service)
-    if group is None:
+    if group is None or (home and _is_decisive(state.view, service, slot, group, home)):
         return home
     name, decided = owner_of(state.view, service), len(state.commands)
     if state.group_home is None or state.group_home[0] != (name, home, decided):
@@ -61,6 +74,26 @@ def home_of(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Ho
     together = state.group_home[1]
     is_apart = home is not None and home.unnamed and home.nodes != together.nodes
     return home if is_apart and _restarts_by_itself(state, service, slot) else together
+
+
+def _is_decisive(
+    view: View, service: Service, slot: int, group: ColocatedGroup, home: Home
+) -> bool:
+    """Return whether the slot's own data chooses its node, even if its group is elsewhere."""
+    if group.volumes.isdisjoint(name for name, _ in home.places):
+        return home.is_firm
+    if service.spec.on_lost_node is LostNode.EMPTY or len(home.nodes) > 1:
+        return False
+    # No slot waits for an external volume, but none leaves its part of one unexpectedly.
+    return home.is_firm or any(
+        has_own_part(view, group, owner_of(view, service), slot, node_id)
+        and node_id in common_nodes(view, group)
+        and not is_lost(view, node_id)
+        and not _is_closed(view, node_id)
+        and len(parts_of(view, name)) > 1
+        for name, _ in home.places
+        for node_id in home.nodes
+    )
 
 
 def has_data(state: PassState, service: Service, slot: int) -> bool:
@@ -92,16 +125,19 @@ def _group_home(
             for node_id in data
             if not is_lost(view, node_id) and suited(view.nodes[node_id])
         ]
-        node_id = min(able or data)
+        node_id = next(iter(able or data))
         nodes = frozenset((node_id,))
         places = tuple((volume, nodes) for volume in data[node_id])
         home = Home(places=places, nodes=nodes, is_firm=True, is_own=True, company=company)
-        return _with_transfer(view, home) if view.volume_sets else home
+        return _with_transfer(view, home) if view.volume_sets or view.volume_transfers else home
     in_use = node_in_use(state, group, name)
     liked = liked if liked and liked.places else _with_pool(view, group.members) or liked
     chosen = in_use or first_node(state, group, liked.nodes if liked else frozenset())
     nodes = frozenset((chosen,)) if chosen else common_nodes(view, group)
-    return Home(places=(), nodes=nodes, is_firm=True, is_own=in_use is not None, company=company)
+    home = Home(places=(), nodes=nodes, is_firm=True, is_own=in_use is not None, company=company)
+    if (left := node_being_left(view, group)) is not None and left.id != chosen:
+        return evolve(home, transfer=f"the tasks that share its volume to leave {left.name}")
+    return home
 
 
 def _data_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> Home | None:
@@ -160,10 +196,11 @@ def _own_home(state: PassState, service: Service, slot: int, spec: TaskSpec) -> 
         if name in volume_groups
     }
     is_own, is_used = bool(found) or spec.is_one_off, True
-    if slot == FIRST_SLOT and len(found) < len(volumes):
+    if len(found) < len(volumes):
         others = _Others(state, service, spec, owner)
-        found |= {name: on for name in volumes.keys() - found if (on := others.holding(name))}
-        if not found:
+        missing = (x for x in volumes.keys() - found if slot == FIRST_SLOT or x in others.common)
+        found |= {name: on for name in missing if (on := others.holding(name))}
+        if not found and slot == FIRST_SLOT:
             is_used = False
             found = {name: on for name in volumes if (on := others.starting(name))}
     if not found:
@@ -212,16 +249,21 @@ def _with_transfer(view: View, home: Home) -> Home:
 
 
 class _Others:
-    """Where other services have the volumes that a service's first task mounts."""
+    """Where other slots have the volumes that a task mounts."""
 
     def __init__(self, state: PassState, service: Service, spec: TaskSpec, owner: str) -> None:
         self._state, self._service, self._spec, self._owner = state, service, spec, owner
         self._suited = suits(spec)
+        self.common = common_volumes(service.spec, spec)
 
     def holding(self, name: str) -> frozenset[NodeId]:
-        """Return the nodes on which other services used the volume; none if another slot of this
-        one did."""
-        rows = self._state.volume_users.held(self._state.view, name)
+        """Return the nodes on which other slots used the volume, unless each gets its own."""
+        view, service = self._state.view, self._service
+        if name in self.common and (parts := parts_of(view, name)):
+            return frozenset(on for on in parts if not is_given_up(view, service, on))
+        rows = rows_with(view, name)
+        if name in self.common:
+            rows = [row for row in rows if row.service != self._owner]
         if any(row.service == self._owner for row in rows):
             return frozenset()
         now = self._admitted((row.service, row.node_id) for row in rows if name in row.names)
@@ -231,7 +273,7 @@ class _Others:
         """Return the nodes on which other services are about to use the volume, if nobody has used
         it yet."""
         users, view = self._state.volume_users, self._state.view
-        if users.held(view, name):
+        if rows_with(view, name):
             return frozenset()
         tasks = (
             view.tasks[task_id]

@@ -78,13 +78,12 @@ def data_for(service: ServiceSpec, spec: TaskSpec, slot: str) -> dict[str, bool]
     return volumes_for(spec, service.name, slot) | paths
 
 
-def shares_volume(old: TaskSpec, new: TaskSpec, service: str, slot: str) -> bool:
-    """Return whether two tasks of a slot would share a volume that one of them may write to, if
-    they ran on one node."""
+def contested_volumes(old: TaskSpec, new: TaskSpec, service: str, slot: str) -> set[str]:
+    """Return the volumes that two tasks of a slot both mount, and that one of them may write."""
     mounts = (mount for mount in (*old.mounts, *new.mounts) if mount.source and not mount.read_only)
     written = {name_for(mount.source or "", service, slot) for mount in mounts}
     both = volumes_for(old, service, slot).keys() & volumes_for(new, service, slot).keys()
-    return bool(both & written)
+    return both & written
 
 
 # --- recording ----------------------------------------------------------------------------------

@@ -1,35 +1,24 @@
-"""Index the users of each volume by its name, for placing a service's first task."""
+"""Index the services that mount each volume by its name, for placing a service's first task."""
 
 from collections.abc import Sequence
 
 from meshswarm.ids import ServiceId
 from meshswarm.model.service import Service
-from meshswarm.model.volume import HeldVolumes, MountKind
-from meshswarm.store.lookups.volumes import name_for, places_of
+from meshswarm.model.volume import MountKind
+from meshswarm.store.lookups.volumes import name_for
 from meshswarm.store.persistent_map import Map
 from meshswarm.store.view import View
 
 
 class VolumeUsers:
-    """The slots that have used each volume, and the services that mount it.
+    """The services that mount each volume.
 
     The index is built again when the rows change.
     """
 
     def __init__(self) -> None:
-        self._held_in: Map[str, HeldVolumes] | None = None
-        self._held: dict[str, list[HeldVolumes]] = {}
         self._services_in: Map[ServiceId, Service] | None = None
         self._mounted: dict[str, list[ServiceId]] = {}
-
-    def held(self, view: View, name: str) -> Sequence[HeldVolumes]:
-        """Return the slots that have used the volume, on any node."""
-        if self._held_in is not view.held_volumes:
-            self._held_in, self._held = view.held_volumes, {}
-            for row in view.held_volumes.values():
-                for place in places_of(row):
-                    self._held.setdefault(place, []).append(row)
-        return self._held.get(name, ())
 
     def mounting(self, view: View, name: str) -> Sequence[ServiceId]:
         """Return the services whose first task mounts the volume."""

@@ -132,7 +132,7 @@ def _chosen(
     hosts = {looks[node.id][min(shown)].identity: node for node in reversed(complete)}
     if len(hosts) == 1 and len(complete) == len(able):
         return []
-    if 0 < len(hosts) <= (max(1, group.members[0].replicas) if len(group.members) == 1 else 1):
+    if 0 < len(hosts) <= (1 if group.colocations else max(1, group.members[0].replicas)):
         return sorted(hosts.values(), key=lambda node: node.name)
     if with_data and any(spec.on_lost_node is LostNode.WAIT for spec in group.members):
         places = "; ".join(f"{path} on {_names(nodes)}" for path, nodes in with_data.items())

@@ -1,15 +1,16 @@
 """Find the row that remembers the volumes of a task's slot, and read it."""
 
 import re
+from collections.abc import Mapping, Sequence
 
 from attrs import evolve
 
 from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId, ServiceId
-from meshswarm.model.databases import database_of
+from meshswarm.model.databases import database_of, volumes_with_data
 from meshswarm.model.given_names import given_name, has_given_name
-from meshswarm.model.host_data import fenced, is_path, is_shared, path_of
+from meshswarm.model.host_data import common_volumes, fenced, is_path, is_shared, path_of
 from meshswarm.model.network import TRIAL_NETWORK
 from meshswarm.model.node import NodeState
 from meshswarm.model.service import Service, ServiceSpec, TaskSpec
@@ -88,6 +89,53 @@ def places_of(held: HeldVolumes) -> dict[str, NodeId]:
     """Return the node that has each named volume of the slot."""
     here = {} if held.node_id is None else dict.fromkeys(held.names, held.node_id)
     return {**held.elsewhere, **here}
+
+
+_recent: tuple[object, Mapping[str, Sequence[HeldVolumes]]] = (None, {})
+"""The last table that was indexed, with its index. Placing a task asks for its volumes' rows."""
+
+
+def rows_with(view: View, name: str) -> Sequence[HeldVolumes]:
+    """Return the slots that have used the volume or path, on any node."""
+    global _recent
+    if _recent[0] is not view.held_volumes:
+        found: dict[str, list[HeldVolumes]] = {}
+        for row in view.held_volumes.values():
+            for place in places_of(row):
+                found.setdefault(place, []).append(row)
+        _recent = view.held_volumes, found
+    return _recent[1].get(name, ())
+
+
+def parts_of(view: View, name: str) -> dict[NodeId, list[HeldVolumes]]:
+    """Return the slots that are meant to see the same files in the volume, by their data's node.
+
+    Several nodes mean that the volume is split. The node of the lowest slot comes first.
+    """
+    found: dict[NodeId, list[HeldVolumes]] = {}
+    for row in sorted(rows_with(view, name), key=slot_order):
+        service, job = view.service_named(row.service), view.job_named(row.service)
+        spec = job.spec.service if job else service.spec if service else None
+        if spec is None or name not in common_volumes(spec):
+            continue
+        node_id = places_of(row)[name]
+        live = (f"{x.service_name}.{x.slot}" for x in view.tasks_on(node_id) if x.is_live)
+        if spec.on_lost_node is LostNode.WAIT or row.key in live:
+            found.setdefault(node_id, []).append(row)
+    return found
+
+
+def database_volumes(spec: ServiceSpec) -> list[str]:
+    """Return the volumes that all replicas would share, although only one may open their files."""
+    names = (
+        name_for(source, spec.name, "{{.Task.Slot}}") for source in volumes_with_data(spec.task)
+    )
+    return sorted(set(common_volumes(spec)).intersection(names))
+
+
+def slot_order(held: HeldVolumes) -> tuple[int, str, str]:
+    """Return a key that sorts rows by the numbers of their slots, and then by their services."""
+    return len(held.slot), held.slot, held.service
 
 
 def unnamed_home(view: View, held: HeldVolumes) -> NodeId | None:

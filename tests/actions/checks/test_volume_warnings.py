@@ -1,4 +1,4 @@
-"""Warnings about volumes that begin without a service's data, or that replicas share."""
+"""Warnings about volumes that begin without a service's data."""
 
 import json
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from meshswarm.actions.checks.effect import volume_warnings
+from meshswarm.actions.checks.effect import data_left_behind
 from meshswarm.cli.main import main
 from meshswarm.model.member import MemberRole
 from meshswarm.model.service import Comparison, Constraint, Mode, RuntimeKind, ServiceSpec
@@ -15,12 +15,6 @@ from meshswarm.store.commands import Command, PutService, RemoveService, RollBac
 from meshswarm.store.topics.members import ImportMembers, NewMember
 from meshswarm.store.view import View, build_view
 from tests.support.fake_cluster import FakeClient, cluster_of, running, service, then
-
-SHARED = (
-    "warning: shop_db has 2 replicas that write to the volume shop_data: each node has a volume of "
-    "its own, new ones are empty, and replicas on one node write to the same one. Run one replica, "
-    "or put {{.Task.Slot}} in the volume's name"
-)
 
 
 def database(replicas: int = 1, name: str | None = "shop_data", **fields: object) -> ServiceSpec:
@@ -40,6 +34,10 @@ def with_data(*names: str) -> View:
         revisions=tuple(row for rows in view.revisions.values() for row in rows.values()),
         held_volumes=(HeldVolumes(service="shop_db", slot="1", node_id=n1, names=names),),
     )
+
+
+def volume_warnings(view: View, specs: list[ServiceSpec]) -> list[str]:
+    return [text for spec in specs for text in data_left_behind(view, spec)]
 
 
 def hostname(name: str) -> Constraint:
@@ -63,17 +61,9 @@ def test_a_new_volume_in_place_of_one_with_data_is_told() -> None:
     assert unnamed.startswith("shop_db gets a new unnamed volume at /data, without the data in")
 
 
-def test_many_services_with_shared_volumes_are_one_warning() -> None:
-    specs = [evolve(database(2, f"data{n}"), name=f"shop_{n}") for n in range(1, 9)]
-    [warning] = volume_warnings(cluster_of("n1"), specs)
-    assert warning.startswith(
-        "shop_1, shop_2, shop_3, shop_4, shop_5 and 3 more have several replicas each that write "
-        "to the volumes data1, data2, data3, data4, data5 and 3 more: each node"
-    )
-
-
 def test_a_warning_names_only_some_of_many_nodes() -> None:
-    view = then(cluster_of(*(f"n{n}" for n in range(1, 9))), PutService(spec=database(8)))
+    apart = evolve(database(8), labels={"meshswarm.together": "false"})
+    view = then(cluster_of(*(f"n{n}" for n in range(1, 9))), PutService(spec=apart))
     for _ in range(5):
         view = running(view)
     new = evolve(database(8, "new"), mode=Mode.GLOBAL)
@@ -101,41 +91,7 @@ def test_a_volume_for_each_replica_is_compared_by_its_name_at_the_engine() -> No
     assert warning.endswith("the data in shop_data-{{.Task.Slot}}, which stays on n1")
 
 
-# --- replicas that share a volume -----------------------------------------------------------------
-
-
-def test_replicas_that_write_to_a_volume_of_their_host_are_told() -> None:
-    assert [SHARED.removeprefix("warning: ")] == volume_warnings(View(), [database(2)])
-
-
-@pytest.mark.parametrize(
-    "spec",
-    [
-        database(1),
-        database(2, read_only=True),
-        database(2, driver="rexray"),
-        database(2, driver_options={"type": "nfs", "o": "addr=10.0.0.9,rw"}),
-        database(2, "data-{{ .Task.Slot }}"),
-        database(2, None),
-        evolve(database(2), mode=Mode.GLOBAL),
-    ],
-)
-def test_replicas_that_share_no_writes_are_not_told(spec: ServiceSpec) -> None:
-    assert [] == volume_warnings(View(), [spec])
-
-
 # --- the commands ---------------------------------------------------------------------------------
-
-
-def test_scale_and_update_warn_once(capsys: pytest.CaptureFixture[str]) -> None:
-    client = FakeClient(with_data("shop_data"))
-    client.on_change = running
-    assert main(["service", "scale", "shop_db=2"], client.connect) == 0
-    assert [SHARED] == warnings(capsys.readouterr().err)
-    assert main(["service", "update", "shop_db", "--env-add", "A=1"], client.connect) == 0
-    assert [SHARED] == warnings(capsys.readouterr().err)
-    assert main(["service", "scale", "shop_db=1", "-d"], client.connect) == 0
-    assert [] == warnings(capsys.readouterr().err)
 
 
 @pytest.mark.parametrize("command", [["plan"], ["deploy", "-d"], ["deploy", "--dry-run"]])
@@ -144,14 +100,13 @@ def test_plan_and_deploy_warn(
 ) -> None:
     file = tmp_path / "compose.yml"
     file.write_text(
-        "services: {db: {image: postgres, scale: 2, volumes: ['daten:/data']}}\nvolumes: {daten: }"
+        "services: {db: {image: postgres, volumes: ['daten:/data']}}\nvolumes: {daten: }"
     )
     client = FakeClient(with_data("shop_data"))
     assert main([*command, "-f", str(file), "-p", "shop", "--replace"], client.connect) == 0
     assert [
         "warning: shop_db gets the new volume shop_daten at /data, without the data in shop_data, "
         "which stays on n1",
-        SHARED.replace("shop_data", "shop_daten"),
     ] == warnings(capsys.readouterr().err)
 
 

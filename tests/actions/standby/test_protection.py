@@ -23,6 +23,7 @@ AUTO = "x-meshswarm: {standby: auto}"
 DB = "image: postgres:17, volumes: ['rows:/var/lib/postgresql/data']"
 WEB = "image: web, volumes: ['files:/files']"
 CACHE = "image: redis, volumes: ['cache:/data']"
+APART = "x-meshswarm: {placement: {together: false}}"
 ALL_THREE = {("shop_cache", "shop_files", "shop_rows")}
 
 
@@ -139,7 +140,7 @@ def test_removing_the_line_ends_the_standby_with_a_warning():
         ("image: web, volumes: ['files:/files', '/srv/media:/media']", "the path /srv/media"),
         ("image: web, volumes: ['/srv/media:/media']", "the path /srv/media"),
         (f"{WEB}, network_mode: host", "the host's network"),
-        (f"{WEB}, deploy: {{replicas: 2}}", "several replicas"),
+        (f"{WEB}, scale: 2, {APART}", "on several nodes"),
         (f"{WEB}, runtime: runsc", "a runtime"),
         (f"{WEB}, deploy: {{placement: {{constraints: [node.hostname == c]}}}}", "only one node"),
     ],
@@ -214,7 +215,7 @@ def test_a_stack_keeps_the_default_that_it_began_with():
     assert {"app": None, "web": "true"} == shop.up("", app="image: app", web=WEB).kinds()
 
 
-@pytest.mark.parametrize("change", ["network_mode: host", "deploy: {replicas: 2}"])
+@pytest.mark.parametrize("change", ["network_mode: host", "runtime: runsc"])
 def test_only_the_file_ends_a_standby_of_the_default(change):
     shop = new_cluster().up("", db=DB, web=WEB)
     with pytest.raises(Conflict) as refused:

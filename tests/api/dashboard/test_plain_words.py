@@ -72,7 +72,7 @@ def test_several_writers_stay_named_on_the_page():
     home.task(db, 1, reason=Reason.NO_SUITABLE_NODE)
     home.task(db, 2, "desk")
     page = service_page(scene(home), "db")
-    assert str(page.says[1]).startswith("Several replicas can damage")
+    assert str(page.says[1]).startswith("All replicas write to the same files")
 
 
 def test_a_restart_of_replicas_that_serve_is_not_advised():
@@ -135,7 +135,7 @@ async def test_questions_warn_beforehand_and_logs_name_a_silent_node(tmp_path, c
         warning = page.locator("#sure .note")
         await page.click("main >> text=Scale")
         await expect(warning).to_be_hidden()
-        for number, harm in (("0", "db stops serving"), ("2", "can damage or split the data")):
+        for number, harm in (("0", "db stops serving"), ("2", "write to the same files")):
             await page.fill("#sure input", number)
             await expect(warning).to_contain_text(harm)
         await page.keyboard.press("Escape")

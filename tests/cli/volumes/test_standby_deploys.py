@@ -36,10 +36,9 @@ def with_keys(keys, more=""):
         ({"db": f"image: db, {STANDBY}"}, "has no named volume"),
         ({"db": f"{DB}, network_mode: host"}, "t_db uses the host's network"),
         ({"db": f"{DB}, deploy: {{mode: global}}"}, "t_db is global"),
-        ({"db": f"{DB}, deploy: {{replicas: 2}}"}, "several replicas on t_data"),
         (
-            {"db": with_keys("standby: true", ", autoscale: {max: 3, target: {cpu: 50%}}")},
-            "several replicas on t_data",
+            {"db": with_keys("standby: true", ", placement: {together: false}") + ", scale: 2"},
+            "would have t_data on several nodes",
         ),
         ({"db": with_keys("standby: true, on_lost_node: empty")}, "remove `on_lost_node`"),
         ({"db": with_keys("standby: true", ", stop_after: 30s")}, "remove `stop_after`"),
@@ -169,9 +168,7 @@ def test_only_one_of_two_streamed_databases_may_have_an_affinity(cluster):
     )
 
 
-def test_a_running_set_is_not_scaled_but_can_be_deployed_without_its_nodes(guarded):
-    assert CONFLICT == guarded.run("service scale t_db=2")
-    assert "several replicas on t_data" in guarded.err
+def test_a_running_set_can_be_deployed_without_its_nodes(guarded):
     guarded.down = {"n2"}
     guarded.settle()
     assert 0 == guarded.deploy(db=NEW_DB), guarded.err

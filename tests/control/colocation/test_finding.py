@@ -80,7 +80,7 @@ def test_a_group_takes_in_the_services_that_the_scheduler_keeps_beside_a_member(
         one="volumes: ['cache:/cache']",
         other="volumes: ['cache:/cache']",
     )
-    assert list(colocated(stack)) == ["db shipper sidecar web"]
+    assert list(colocated(stack)) == ["db shipper sidecar web", "one other"]
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ from attrs import evolve
 from meshswarm.control.nodes.drain import why_here
 from meshswarm.control.scheduling.rebalance import plan
 from meshswarm.ids import Index, ServiceId, Version
+from meshswarm.model.host_data import TOGETHER
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.placement import Affinity, Placement
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
@@ -33,6 +34,11 @@ def volume(name: str | None = "data", **fields: Any) -> Mount:
 
 def database(name: str = "db", *mounts: Mount, **fields: Any) -> Service:
     return service(name, mounts=mounts or (volume(),), **fields)
+
+
+def apart(row: Service) -> Service:
+    """Return the service that asks for a volume on each node."""
+    return evolve(row, spec=evolve(row.spec, labels={TOGETHER: "false"}))
 
 
 def held(
@@ -141,8 +147,8 @@ def test_a_stack_that_is_deployed_again_finds_its_data() -> None:
     assert {"db.1": "n3", "db.2": "n1", "db.3": "n2"} == created(before)
 
 
-def test_a_further_slot_starts_anywhere_and_is_bound_from_then_on() -> None:
-    db = database(replicas=2)
+def test_a_further_slot_that_may_run_apart_starts_anywhere_and_is_bound_from_then_on() -> None:
+    db = apart(database(replicas=2))
     before = view([N1, N2], [db], [task(db, 1, N1)])
     decision = decided(before)
     assert {"db.2": "n2"} == created(before)
@@ -289,16 +295,18 @@ def test_services_that_share_a_volume_start_together() -> None:
     assert found["app.1"] == found["web.1"]
 
 
-def test_services_that_keep_apart_have_a_volume_each() -> None:
-    apart = Placement(affinities=(Affinity(service="a", is_apart=True, is_required=True),))
-    a, b = database("a"), database("b", placement=apart)
-    assert {"b.1": "n2"} == created(view([N1, N2], [a, b], [task(a, 1, N1)]))
+def test_services_that_keep_apart_have_a_volume_each_only_if_they_ask_for_that() -> None:
+    rule = Placement(affinities=(Affinity(service="a", is_apart=True, is_required=True),))
+    a, b = database("a"), database("b", placement=rule)
+    assert {"b.1": None} == created(view([N1, N2], [a, b], [task(a, 1, N1)]))
+    assert {"b.1": "n2"} == created(view([N1, N2], [a, apart(b)], [task(a, 1, N1)]))
 
 
-def test_services_on_hosts_of_their_own_have_a_volume_each() -> None:
+def test_services_on_hosts_of_their_own_have_a_volume_each_only_if_they_ask_for_that() -> None:
     on_n2 = Constraint(key="node.hostname", comparison=Comparison.EQUAL, value="n2")
     a, b = database("a"), database("b", constraints=(on_n2,))
-    assert {"b.1": "n2"} == created(view([N1, N2], [a, b], [task(a, 1, N1)]))
+    assert {"b.1": None} == created(view([N1, N2], [a, b], [task(a, 1, N1)]))
+    assert {"b.1": "n2"} == created(view([N1, N2], [a, apart(b)], [task(a, 1, N1)]))
 
 
 def test_volumes_on_different_nodes_are_told_and_none_is_chosen() -> None:
@@ -437,7 +445,7 @@ def test_a_removed_service_lets_go_of_its_volume_before_its_successor_starts() -
 
 def test_limits_count_those_first_who_can_be_in_one_place_only() -> None:
     once = Placement(max_replicas_per_node=1)
-    db = database(replicas=2, placement=once)
+    db = apart(database(replicas=2, placement=once))
     before = view([N1, N2], [db], held_volumes=[held("db", "2", N2)])
     assert {"db.1": "n1", "db.2": "n2"} == created(before)
 

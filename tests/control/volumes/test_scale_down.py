@@ -6,7 +6,17 @@ from attrs import evolve
 from meshswarm.model.task import DesiredState, Health, TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.commands import SetDesired
-from tests.control.volumes.test_homes import DOWN, DRAINED, N1, N2, database, ended, held, unnamed
+from tests.control.volumes.test_homes import (
+    DOWN,
+    DRAINED,
+    N1,
+    N2,
+    apart,
+    database,
+    ended,
+    held,
+    unnamed,
+)
 from tests.support.builders import service, task, view
 from tests.support.deciding import decided, of_kind
 
@@ -49,4 +59,4 @@ def test_paths_and_unnamed_volumes_count_as_data():
 
 def test_a_replica_without_data_goes_first():
     tasks = [task(DB, 1, N1, TaskState.STARTING), ended(DB, 2, N2)]
-    assert removed(view([N1, N2], [DB], tasks)) == {1}
+    assert removed(view([N1, N2], [apart(DB)], tasks)) == {1}

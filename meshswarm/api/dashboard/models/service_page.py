@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.checks.effect import written_together
 from meshswarm.actions.checks.git import notes_by_hand
 from meshswarm.api.dashboard.buttons import Button, job_buttons, scale_button, service_button
 from meshswarm.api.dashboard.models.hosts import about_quorum
@@ -42,6 +41,7 @@ from meshswarm.control.rollouts.turns import key_of, policy_of, with_order
 from meshswarm.entry.services import goes_to_zero
 from meshswarm.formats.wording import size
 from meshswarm.model.autoscale import Autoscale
+from meshswarm.model.host_data import common_volumes
 from meshswarm.model.rollout import UpdateOrder, UpdatePolicy
 from meshswarm.model.service import Mode, Service, ServiceSpec
 from meshswarm.model.task import Health, Reason, Task, TaskState
@@ -295,15 +295,15 @@ def _scale(spec: ServiceSpec) -> Button:
         question += f" Autoscaling goes on from there, with {_limits(spec.autoscale)}."
     button = scale_button("Scale", spec.name, spec.stack, spec.replicas, question)
     stops = f"With 0 replicas, {spec.name} stops serving."
-    return evolve(button, if_none=stops, if_several=_about_writers(evolve(spec, replicas=2)))
+    return evolve(button, if_none=stops, if_several=_about_writers(spec))
 
 
 def _about_writers(spec: ServiceSpec) -> str:
-    """Return a warning if several replicas write to a volume of one name; else ""."""
-    volumes = in_words(written_together(spec))
-    return volumes and (
-        f"Several replicas can damage or split the data in {volumes}: those on one node write to "
-        "the same files, and each other node has its own volume, empty at first."
+    """Return a warning if several replicas would write to one volume; else ""."""
+    written = {mount.source for mount in spec.task.mounts if not mount.read_only}
+    volumes = in_words([name for name in common_volumes(spec) if name in written])
+    return (
+        volumes and f"All replicas write to the same files in {volumes}. The app must allow that."
     )
 
 
