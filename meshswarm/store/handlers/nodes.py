@@ -128,7 +128,7 @@ def _results_on(view: View, node: Node) -> Iterator[Task]:
         service, status = view.services.get(task.service_id), task.status
         if service is None or not task.slot or task.desired is DesiredState.REMOVE:
             continue
-        if _prepares_data(view, service):
+        if _prepares_data(view, service, node):
             continue
         if not service.spec.mode.is_job:
             may_end = view.spec_of(task).task.restart.condition is not RestartCondition.ANY
@@ -143,9 +143,15 @@ def _results_on(view: View, node: Node) -> Iterator[Task]:
             yield evolve(task, status=evolve(lost, message=message, since_ms=view.clock_ms))
 
 
-def _prepares_data(view: View, service: Service) -> bool:
-    """Return whether a service may fill a volume for others. That work can be gone with a node."""
-    kinds = {mount.kind for mount in service.spec.task.mounts if not mount.read_only}
+def _prepares_data(view: View, service: Service, node: Node) -> bool:
+    """Return whether a service may fill a volume for others, and that work can go with the node.
+
+    It does not if a mirror has taken the volume to another node.
+    """
+    groups = (row for row in view.volume_sets.values() if row.mirror and row.primary != node.id)
+    safe = {name for row in groups for name in row.names}
+    mounts = (mount for mount in service.spec.task.mounts if mount.source not in safe)
+    kinds = {mount.kind for mount in mounts if not mount.read_only}
     is_for_others = not service.spec.mode.is_job or service.spec.name in view.dependents
     return is_for_others and not kinds.isdisjoint((MountKind.VOLUME, MountKind.BIND))
 

@@ -7,6 +7,7 @@ from meshswarm.model.task import Reason, TaskState
 from meshswarm.network.endpoints import endpoint_of
 from meshswarm.store.assignments import assignments_of
 from meshswarm.store.commands import ReportTasks, TaskReport
+from meshswarm.store.topics.nodes import ForgetNode
 from tests.cli.volumes.standby_cluster import DB
 
 WEB = "image: 'web:1', restart: always"
@@ -135,4 +136,16 @@ def test_a_completed_migration_does_not_follow_its_data(cluster, more, event):
     cluster.settle()
     suffer(cluster, "db", event)
     assert 0 == cluster.deploy(db=f"{DB}, {WAITS}", migrate=migrate), cluster.err
+    assert 1 == sum(name == "t_migrate" for name, *_ in cluster.started)
+
+
+def test_a_migration_stays_completed_when_the_former_primary_is_removed(cluster):
+    migrate = "image: 'db:1', command: [finish], volumes: ['data:/data']"
+    assert 0 == cluster.deploy(db=f"{DB}, {WAITS}", migrate=migrate), cluster.err
+    cluster.settle()
+    former = cluster.group.primary
+    suffer(cluster, "db", "power cut")
+    cluster.apply(ForgetNode(node_id=former, keeps_results=True))
+    assert former not in cluster.view.nodes
+    cluster.settle(20)
     assert 1 == sum(name == "t_migrate" for name, *_ in cluster.started)
