@@ -20,7 +20,7 @@ from meshswarm.agent.task_record import (
     Wait,
 )
 from meshswarm.ids import TaskId
-from meshswarm.model.given_names import given_name, has_given_name
+from meshswarm.model.given_names import for_slot, has_given_name
 from meshswarm.model.task import DesiredState, Health, Reason, TaskState, TaskStatus
 
 
@@ -80,9 +80,9 @@ def _may_carry(record: TaskRecord) -> bool:
     assert record.assignment is not None
     task, kept = record.assignment.task, record.assignment.kept_volumes
     given = (
-        x.target for x in record.assignment.spec.mounts if has_given_name(task.service_name, x)
+        str(x.source) for x in record.assignment.spec.mounts if has_given_name(task.service_name, x)
     )
-    return any(given_name(task.service_name, name, task.slot) not in kept for name in given)
+    return any(for_slot(name, task.slot) not in kept for name in given)
 
 
 def wait_for_volumes(record: TaskRecord, why: str) -> Step:

@@ -132,9 +132,6 @@ OF_COMPOSE: Mapping[str, Mapping[str, str]] = {
         "--all-resources --compatibility --parallel": _NEEDLESS,
     },
     "up": {
-        "-V --renew-anon-volumes": "`up` deletes no data. Run `meshswarm down SERVICE`, and "
-        "then `up`, which gives it new unnamed volumes. With a standby they have names, which "
-        "`meshswarm volume ls` shows: remove those with `meshswarm volume rm` before `up`",
         "-t": "`stop_grace_period` in the Compose file sets the time that tasks get to stop",
         "--abort-on-container-exit --abort-on-container-failure --exit-code-from": "`meshswarm run "
         "SERVICE` returns the service's exit code; `meshswarm down` then ends the others",

@@ -86,6 +86,10 @@ class Loaded:
     """The full names of the services and jobs with `standby: false`."""
     declared: Mapping[str, Declared] = Factory(dict)
     """The volumes that the images declare, by service, as far as nodes have been asked."""
+    renewed: frozenset[str] = frozenset()
+    """The full names of the services that get new unnamed volumes."""
+    reused: frozenset[str] = frozenset()
+    """The earlier volumes with given names to which their services return."""
     is_settled: bool = False
     """Whether `spec` has the standbys that `standby` or the cluster's default have chosen."""
     unset: tuple[str, ...] = ()

@@ -67,6 +67,8 @@ class Item:
     """Volume only: whether it is a plain folder of the engine, without a driver or options."""
     slot: str = ""
     """Unnamed volume only: `SERVICE_ID.SLOT`, with slot 0 in a global service."""
+    renewal: str = ""
+    """Unnamed volume only: its label `RENEWAL`."""
     driver: str = ""
     path: str = ""
     created_at_ms: int = 0

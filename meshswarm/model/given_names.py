@@ -1,7 +1,8 @@
 """Give unnamed volumes a stable name, so that a standby can copy them.
 
-The name follows from the service, the path and the slot, so the name alone identifies such a
-volume. The slot's first task with the name gets the data of its unnamed volume.
+The name follows from the service, the path, a generation and the slot, so the name alone identifies
+such a volume. The slot's first task with the name gets the data of its unnamed volume. A renewal,
+as after `down`, takes the next generation, so the old data stays under the old name.
 """
 
 import hashlib
@@ -21,6 +22,12 @@ ANY_SLOT = "{{.Task.Slot  }}"
 """The spaces tell a given name from one that a user has written, such as `db_data_{{.Task.Slot}}`.
 Commands must treat that one as release 0.5 does."""
 
+RENEWAL = "meshswarm.renewal"
+"""The label that `up -V` changes in a service's containers. A container gets only the unnamed
+volumes that were made with the same value."""
+
+_GENERATION = re.compile(r"(.+?)(?:\.v([1-9][0-9]{0,8}))?_([^_]+)")
+
 
 @frozen(kw_only=True)
 class Declared:
@@ -34,18 +41,44 @@ class Declared:
     """Its variables that name the version of a well-known database."""
 
 
-def given_name(service: str, target: str, slot: int | str = ANY_SLOT) -> str:
+def given_name(service: str, target: str, slot: int | str = ANY_SLOT, generation: int = 1) -> str:
     """Return the name for the service's unnamed volume at this path."""
     words = re.sub(r"[^a-zA-Z0-9]+", "-", target).strip("-")[:MAX_PATH]
     if f"/{words.replace('-', '/')}" != target:  # another path may have the same words
         words += f".{hashlib.sha256(target.encode()).hexdigest()[:6]}"
-    return f"{service}_{words}_{slot}"
+    return f"{service}_{words}{f'.v{generation}' if generation > 1 else ''}_{slot}"
+
+
+def split_generation(name: str) -> tuple[str, int]:
+    """Return the name that a given name has in its first generation, and its own generation."""
+    found = _GENERATION.fullmatch(name)
+    return (f"{found[1]}_{found[3]}", int(found[2] or 1)) if found else (name, 1)
+
+
+def is_given_name(name: str, service: str, target: str, slot: int | str = ANY_SLOT) -> bool:
+    """Return whether this is the `given_name` of some generation."""
+    is_likely = name.endswith(f"_{slot}")
+    return is_likely and name == given_name(service, target, slot, split_generation(name)[1])
 
 
 def has_given_name(service: str, mount: Mount) -> bool:
     """Return whether a deploy has named this volume of the service."""
-    is_likely = mount.source is not None and mount.source.endswith("}}")
-    return is_likely and mount.source == given_name(service, mount.target)
+    return is_given_name(mount.source or "", service, mount.target)
+
+
+def given_names_of(spec: ServiceSpec) -> dict[str, str]:
+    """Return the names that a deploy has given the service's volumes, by their paths."""
+    return {x.target: str(x.source) for x in spec.task.mounts if has_given_name(spec.name, x)}
+
+
+def for_slot(name: str, slot: int | str) -> str:
+    """Return the name that a volume of `given_names_of` has for this slot."""
+    return f"{name.rpartition('_')[0]}_{slot}"
+
+
+def renewal_of(spec: TaskSpec) -> str:
+    """Return the value of `RENEWAL`; "" if the service's unnamed volumes were never renewed."""
+    return spec.labels.get(RENEWAL, "")
 
 
 def unnamed(spec: TaskSpec, declared: Iterable[str]) -> list[Mount]:
@@ -61,14 +94,13 @@ def unnamed(spec: TaskSpec, declared: Iterable[str]) -> list[Mount]:
     return own + [Mount(kind=MountKind.VOLUME, target=path) for path in paths if path not in taken]
 
 
-def with_given_names(spec: ServiceSpec, targets: Iterable[str]) -> ServiceSpec:
-    """Return the spec with a named volume at each of these paths at which it has no other data."""
-    paths = set(targets)
-    new = [mount for mount in unnamed(spec.task, paths) if mount.target in paths]
+def with_given_names(spec: ServiceSpec, names: Mapping[str, str]) -> ServiceSpec:
+    """Return the spec with these volumes, by their paths, wherever it has no other data."""
+    new = [mount for mount in unnamed(spec.task, names) if mount.target in names]
     if not new:
         return spec
     others = [mount for mount in spec.task.mounts if mount not in new]
-    given = [evolve(mount, source=given_name(spec.name, mount.target)) for mount in new]
+    given = [evolve(mount, source=names[mount.target]) for mount in new]
     given += (mount for mount in others if has_given_name(spec.name, mount))
     # A fixed order keeps the spec the same, whichever of the names a deploy finds first.
     mounts = (*(x for x in others if x not in given), *sorted(given, key=lambda x: x.target))
@@ -83,5 +115,4 @@ def with_kept_names(spec: ServiceSpec, present: ServiceSpec) -> ServiceSpec:
     has_volume = any(x.kind is MountKind.VOLUME and x.source for x in spec.task.mounts)
     if spec.standby and spec.standby.streams and has_volume:
         return spec
-    kept = (mount.target for mount in present.task.mounts if has_given_name(present.name, mount))
-    return with_given_names(spec, kept)
+    return with_given_names(spec, given_names_of(present))

@@ -43,7 +43,7 @@ def test_whatever_compose_has_and_we_lack_is_refused_with_a_way(capsys):
         known = ours(*words)
         missing = [] if known is None else sorted(options_in(help_of(*words)) - known)
         lacking += [words] if known is None else ([*words, name] for name in missing)
-    assert ["up", "-V"] in lacking
+    assert ["up", "--watch"] in lacking
     unhelped = []
     for words in lacking:
         code, said = main(["compose", *words]), capsys.readouterr().err
@@ -55,11 +55,3 @@ def test_whatever_compose_has_and_we_lack_is_refused_with_a_way(capsys):
 def test_no_advice_is_for_an_option_that_exists():
     for verb in OF_COMPOSE.keys() - {"", "compose"}:
         assert not ours(verb) & set(" ".join(OF_COMPOSE[verb]).split()), verb
-
-
-@pytest.mark.parametrize("line", ["up -d -V", "up -dV", "compose up --renew-anon-volumes"])
-def test_renewing_volumes_names_the_way_for_unnamed_and_for_protected_ones(line, capsys):
-    assert 2 == main(line.split())
-    said = capsys.readouterr().err
-    assert "meshswarm down SERVICE" in said
-    assert "meshswarm volume rm" in said

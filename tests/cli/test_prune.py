@@ -137,6 +137,15 @@ def test_without_all_only_the_unnamed_volumes_of_removed_services_go() -> None:
         check(of_db, force=True)
 
 
+def test_a_renewed_unnamed_volume_is_listed_by_its_name_and_can_go() -> None:
+    view = cluster()
+    present = evolve(volume("db.1.x.0"), slot=f"{view.service_ids['db']}.1")
+    old = evolve(present, id="db.1.y.0", renewal="7")
+    assert [[], ["unused"]] == [effects(item, named=False) for item in (present, old)]
+    names = ClusterVolumes(view, {N1: [present, old]}).names()
+    assert (False, True) == (present.id in names, old.id in names)
+
+
 def test_a_scheduled_backup_needs_its_volume() -> None:
     view = cluster()
     job = view.find_job("s_nightly")

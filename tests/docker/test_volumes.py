@@ -10,7 +10,7 @@ from meshswarm.agent.runtimes.docker import runtime as docker
 from meshswarm.agent.runtimes.docker.volumes.task_volumes import differences_of
 from meshswarm.agent.runtimes.interface import RuntimeFailure
 from meshswarm.ids import ServiceId, TaskId
-from meshswarm.model.given_names import unnamed
+from meshswarm.model.given_names import RENEWAL, unnamed
 from meshswarm.model.task import DesiredState, Reason, TaskState
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.store.assignments import Assignment
@@ -74,6 +74,29 @@ async def test_the_next_container_of_a_slot_has_the_same_unnamed_volumes(
         for container in ground.client.containers.list(all=True, filters={"ancestor": image}):
             container.remove()
         ground.client.images.remove(image)
+
+
+@pytest.mark.docker
+async def test_a_renewal_gets_new_volumes_and_its_rollback_the_old(ground: DockerGround) -> None:
+    place, seen = (ServiceId("web"), 1), []
+    async with ground.running() as runtime:
+        for number, renewal in enumerate(["", "7", "7", ""], 1):
+            task_id = TaskId(f"t{number}")
+            runtime.board.places = lambda task_id=task_id: {place: {task_id}}  # type: ignore[misc]
+            runs = ground.spec(f"echo {task_id} >>/data/x; cat /data/x", mounts=(DATA,))
+            runs = evolve(runs, labels={RENEWAL: renewal} if renewal else {})
+            await runtime.prepare(assignment(task_id, runs=runs))
+            await runtime.start(task_id)
+            await ended(runtime, task_id)
+            groups = [g async for g in runtime.logs(task_id, follow=False, tail=None, since_ms=0)]
+            seen.append([x.text for group in groups for x in group])
+            if number > 1:
+                await runtime.remove(TaskId(f"t{number - 1}"))
+            await runtime.volumes.sweep()
+        assert [["t1"], ["t2"], ["t2", "t3"], ["t1", "t4"]] == seen
+        runtime.board.places = dict
+        await runtime.remove(task_id)
+        await ground.until(lambda: [] == ground.volumes())
 
 
 @pytest.mark.docker

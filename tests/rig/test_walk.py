@@ -134,12 +134,6 @@ def test_a_project_moves_in_again_after_down_and_its_second_start_is_reported(li
         (unnamed,) = (mount["Name"] for mount in mounts if mount["Destination"] == "/unnamed")
         old.run("exec", "-T", db, "touch", f"/unnamed/{row}").check_returncode()
         done = run("up", "-d", "--yes", db)
-        if row == 2:  # the stack's earlier volume must not silently replace Compose's newer one
-            assert (6, True) == (done.returncode, bool(old.running())), done.stderr
-            (remedy,) = re.findall("`meshswarm (volume rm .*?)`", " ".join(done.stderr.split()))
-            removed = run(*remedy.split())
-            assert 0 == removed.returncode, removed.stderr
-            done = run("up", "-d", "--yes", db)
         assert (0, []) == (done.returncode, old.containers()), done.stderr
         assert [old.rows] == [container.facts["rows"] for container in life.ours.running()]
         assert f"{row}\n" == run("exec", db, "ls", "/unnamed").stdout

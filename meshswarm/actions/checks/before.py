@@ -101,7 +101,7 @@ def check_services(view: View, specs: Sequence[ServiceSpec], tell: Tell) -> None
 
 
 def _tell_effect(effect: Effect, tell: Tell) -> None:
-    warn(tell, [*effect.left, *effect.deleted])
+    warn(tell, [*effect.left, *effect.renewed, *effect.deleted])
 
 
 @asynccontextmanager

@@ -17,11 +17,11 @@ from meshswarm.formats.text_codes import HARMS_DATABASE
 from meshswarm.formats.wording import listed
 from meshswarm.model.databases import Release, Startup, release_of, startup_of
 from meshswarm.model.file import FileKind, FileUse
-from meshswarm.model.given_names import Declared, given_name
+from meshswarm.model.given_names import Declared, given_name, is_given_name, renewal_of
 from meshswarm.model.host_data import is_within
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack_revision import RevisionOutcome
-from meshswarm.model.volume import DatabaseUse, HeldVolumes
+from meshswarm.model.volume import OF_COMPOSE, DatabaseUse, HeldVolumes
 from meshswarm.store.lookups import databases
 from meshswarm.store.lookups.stack_revisions import revisions_of, task_in
 from meshswarm.store.lookups.volumes import name_for, places_of, unnamed_home
@@ -195,7 +195,9 @@ class _Change:
         kept = (place for place in places_of(self.held) if is_within(root, place))
         if not any(kept) and not (unnamed and unnamed_home(self.view, self.held)):
             return  # the data is gone
-        mounted = (name_for(mount, name, self.held.slot) for mount in new.mounts.values())
+        mounted = [name_for(mount, name, self.held.slot) for mount in new.mounts.values()]
+        if unnamed and root not in mounted and self._is_renewed():
+            return
         is_missed = gets_unnamed and (unnamed or root in mounted)
         if folder != new_folder and root != new_root and not is_missed:
             return  # the user has chosen another volume
@@ -220,6 +222,12 @@ class _Change:
                 is_login=True,
             )
 
+    def _is_renewed(self) -> bool:
+        """Return whether the service gets new unnamed volumes, after `down` or with `up -V`."""
+        if (present := self.view.service_named(self.spec.name)) is None:
+            return self.held.unnamed_of != OF_COMPOSE
+        return renewal_of(present.spec.task) != renewal_of(self.spec.task)
+
     def _place(self, use: DatabaseUse, release: Release) -> tuple[str, str, bool]:
         """Return the volume or host path with the data, its folder, and whether it is unnamed."""
         mounts = {**dict.fromkeys(release.volumes, ""), **use.mounts}
@@ -229,4 +237,4 @@ class _Change:
         given = given_name(self.spec.name, target, self.held.slot)
         root = name_for(mounts.get(target) or given, self.spec.name, self.held.slot)
         folder = posixpath.normpath(f"{root}/{posixpath.relpath(release.path, target)}")
-        return root, folder, root == given
+        return root, folder, is_given_name(root, self.spec.name, target, self.held.slot)

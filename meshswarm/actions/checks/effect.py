@@ -10,11 +10,13 @@ from attrs import evolve, frozen
 from meshswarm.actions.checks.colocation import groups_with
 from meshswarm.actions.checks.network_warnings import in_words
 from meshswarm.actions.events import Tell, warning
+from meshswarm.actions.standby.renewals import unnamed_left
 from meshswarm.control.colocation.groups import data_of, specs_in
 from meshswarm.control.volumes.host_volumes import volumes_of
 from meshswarm.errors import Conflict
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.formats.wording import listed
+from meshswarm.model.given_names import given_names_of, has_given_name, split_generation
 from meshswarm.model.host_data import data_paths, is_path, is_shared, path_of
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
@@ -38,6 +40,8 @@ class Effect:
 
     left: list[str]
     """A sentence for each service that would start without data that stays on a host."""
+    renewed: list[str]
+    """A sentence for each present service whose unnamed volumes a user exchanges."""
     deleted: list[str]
     """Sentences about the unnamed volumes that would be deleted with their tasks."""
     removed: list[str]
@@ -56,8 +60,10 @@ def effect_of(view: View, specs: Sequence[ServiceSpec], stack: str | None = None
     ]
     left = [text for spec in specs for text in data_left_behind(view, spec)]
     left += (x for spec in specs if spec.name in old for x in _dropped(view, old[spec.name], spec))
+    left += (text for spec in started if spec.name not in old for text in unnamed_left(view, spec))
     return Effect(
         left=left or list(_exchanged(view, list(old.values()), specs)),
+        renewed=[text for x in started if x.name in old for text in unnamed_left(view, x)],
         deleted=list(unnamed_deleted(view, started, removed)),
         removed=removed,
         started=started,
@@ -116,6 +122,9 @@ def _exchanged(view: View, old: Sequence[ServiceSpec], new: Sequence[ServiceSpec
     """
     before, after = ({place for spec in specs for place in _written(spec)} for specs in (old, new))
     left, taken = _with_data(view, before) - _with_data(view, after), after - before
+    given = ({x for spec in specs for x in given_names_of(spec).values()} for specs in (old, new))
+    had, gets = ({split_generation(name)[0]: name for name in names} for names in given)
+    taken -= {(gets[first], "") for first in had.keys() & gets.keys()}  # those are only renewed
     if left and taken:
         yield f"the stack leaves the data in {_named(left)} behind, and uses {_named(taken)}"
 
@@ -155,6 +164,10 @@ def data_left_behind(view: View, spec: ServiceSpec) -> Iterator[str]:
     for mount in spec.task.mounts:
         old, new = before.get(mount.target), _name_of(mount)
         if old is None or old == new or not _is_new(view, mount, spec):
+            continue
+        if has_given_name(spec.name, mount) and has_given_name(
+            spec.name, evolve(mount, source=old)
+        ):
             continue
         if nodes := nodes_with(view, old, spec.name):
             kind = "path" if is_path(new) else "volume"

@@ -150,7 +150,10 @@ class _Layout:
             wanted, has_group=any(_is_alike(row, wanted) for row in rows)
         )
         if len(wanted.names.union(*(row.volumes for row in rows))) > MAX_VOLUMES:
-            yield Conflict(f"{asker} moves with more than {MAX_VOLUMES} volumes, the limit")
+            hint = "unused volumes count too: `meshswarm volume prune --all` deletes them"
+            yield Conflict(
+                f"{asker} moves with more than {MAX_VOLUMES} volumes, the limit", hint=hint
+            )
         new = (
             group
             for group in self.wishes.groups

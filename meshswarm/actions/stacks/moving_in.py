@@ -50,7 +50,7 @@ from meshswarm.features.compose_projects.messages import HALT, MAX_ITEMS, REMOVE
 from meshswarm.features.host_paths.agent import look_at
 from meshswarm.formats import codec
 from meshswarm.formats.wording import listed
-from meshswarm.model.given_names import given_name
+from meshswarm.model.given_names import for_slot, given_names_of
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.store.commands import PutStack
@@ -105,9 +105,9 @@ async def find_old(
     )
     # No old container has a volume with a given name, so a new one can join a pool.
     given = {
-        given_name(x.name, at, container.number)
+        for_slot(name, container.number)
         for container, x in old.pairs()
-        for at in container.written
+        for name in given_names_of(x).values()
     }
     changing = [
         f"the standby of {name} cannot change during the move: use the same `standby` and volumes "
@@ -148,6 +148,11 @@ async def move_in(
     client: Client, old: OldProject, loaded: Loaded, choices: Choices, wait_s: float, tell: Tell
 ) -> None:
     """Prepare the images, stop the old containers, and deploy the stack on their data."""
+    if loaded.renewed or loaded.reused:
+        raise Conflict(
+            "a project moves in with the unnamed volumes that its containers have",
+            hint="nothing was changed; first take the project over with `meshswarm up -d`",
+        )
     if choices.rehearsal_of(loaded):
         raise Conflict(
             "the data of Compose's containers has no copy on which to rehearse",

@@ -96,9 +96,9 @@ USUAL = Choices()
 
 async def state_for(client: Client, loaded: Loaded) -> View:
     """Return the tables that `checked_stack` needs. Tasks are read only if a check needs them."""
-    view = await client.read(*before.TABLES)
+    view = await client.read(*(tables := (*before.TABLES, Table.STACK_REVISIONS)))
     if before.needs_tasks(view, with_kept_replicas(view, loaded)):
-        return await client.read(*before.TABLES, *before.TASK_TABLES)
+        return await client.read(*tables, *before.TASK_TABLES)
     return view
 
 

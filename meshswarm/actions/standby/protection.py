@@ -19,6 +19,7 @@ from meshswarm.actions.registries.pins import pinned
 from meshswarm.actions.registries.resolving import resolve_digests
 from meshswarm.actions.stacks.changes import with_kept_replicas
 from meshswarm.actions.stacks.prefetch import declared_volumes
+from meshswarm.actions.standby.renewals import can_get_names, names_for, reused_by, with_renewals
 from meshswarm.client import Client
 from meshswarm.compose.convert.shared_namespaces import with_services
 from meshswarm.compose.load import Loaded
@@ -29,12 +30,12 @@ from meshswarm.control.scheduling.loads import UNOCCUPIED
 from meshswarm.control.scheduling.units import Unit
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.control.volumes.host_volumes import writes_data
-from meshswarm.errors import Conflict, Unavailable
+from meshswarm.errors import Conflict
 from meshswarm.formats.wording import listed
-from meshswarm.model.given_names import Declared, given_name, unnamed, with_given_names
+from meshswarm.model.given_names import Declared, unnamed, with_given_names
 from meshswarm.model.host_data import common_volumes, is_within, most_replicas
 from meshswarm.model.resolve import Resolve
-from meshswarm.model.service import RuntimeKind, ServiceSpec
+from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import specs_of
 from meshswarm.model.volume import LostNode, MountKind
 from meshswarm.model.volume_group import PROTECTION, Protection, StandbyPolicy
@@ -44,7 +45,6 @@ from meshswarm.store.lookups.volume_groups import (
     protects_by_default,
     volume_groups_of,
 )
-from meshswarm.store.lookups.volumes import places_of, unnamed_home
 from meshswarm.store.topics.cluster import SetDefaults
 from meshswarm.store.view import View
 
@@ -70,8 +70,6 @@ async def with_declared(
     """Return the project with the volumes that the images of its protected services declare.
 
     A node may pull an image for `pull_s` seconds. An image that no node gets is only reported.
-
-    :raises Unavailable: if the service would then start without the data that it had before `down`.
     """
     if loaded.is_settled:
         return loaded
@@ -80,17 +78,13 @@ async def with_declared(
     specs = [
         service
         for service in loaded.spec.services
-        if service.name in names or left_by_down(view, service)
+        if service.name in names or reused_by(view, service, loaded)
     ]
     if not (specs := [service for service in specs if service.name in (only or [service.name])]):
         return loaded
     digests, _ = await resolve_digests(client, specs, resolve)
     specs = [pinned(service, digests[service.name]) for service in specs]
     found = await declared_volumes(client, loaded.spec.name, specs, pull_s, tell)
-    for spec in (service for service in specs if pull_s and service.name not in found):
-        if left := left_by_down(view, spec):
-            said = f"no node could inspect {spec.task.image}, so {spec.name} would start without"
-            raise Unavailable(f"{said} {listed(left, most=MOST_NAMED)}", hint="try again")
     if unknown := sorted(
         {str(service.task.image) for service in specs if service.name not in found}
     ):
@@ -112,15 +106,14 @@ def protected(view: View, loaded: Loaded, tell: Tell) -> Loaded:
     if loaded.is_settled:
         return loaded
     images = defaultdict(Declared, loaded.declared)
-    stack = with_services(loaded.spec, lambda x: with_former_names(view, x, images[x.name]))
-    stack = with_services(stack, partial(_with_former_limit, view))
+    stack = with_services(with_renewals(view, loaded), partial(_with_former_limit, view))
     names = {spec.name for spec in _to_protect(view, loaded)}
 
-    def with_names(spec: ServiceSpec, standby: StandbyPolicy | None, tell: Tell) -> ServiceSpec:
-        return named(view, spec, images[spec.name], standby, tell) if spec.name in names else spec
+    def with_names(spec: ServiceSpec, standby: StandbyPolicy | None) -> ServiceSpec:
+        return named(view, spec, images[spec.name], standby) if spec.name in names else spec
 
     # Any unnamed volume is a reason for a standby, but only a standby is a reason for a name.
-    trial = with_services(stack, lambda x: with_names(x, x.standby or _recorded(view, x), tell))
+    trial = with_services(stack, lambda x: with_names(x, x.standby or _recorded(view, x)))
     if (origin := origin_of(view, loaded)) is None:
         return evolve(loaded, spec=trial, is_settled=True)
     loaded = evolve(loaded, spec=trial)
@@ -149,7 +142,7 @@ def protected(view: View, loaded: Loaded, tell: Tell) -> Loaded:
         mark = Protection.EXEMPT if spec.name in loaded.exempt else origin
         labels = {**spec.labels, PROTECTION: mark.value}
         if (standby := specs[spec.name].standby) is not None:
-            spec = with_names(spec, standby, ignore)
+            spec = with_names(spec, standby)
         return evolve(spec, standby=standby, labels=labels)
 
     stack = evolve(
@@ -296,14 +289,8 @@ def _has_node(view: View, unit: Unit) -> bool:
 # --- names for the unnamed volumes of services that have a standby --------------------------------
 
 
-def can_get_names(spec: ServiceSpec) -> bool:
-    """Return whether the service can have unnamed volumes that outlast a task."""
-    is_lasting = not (spec.mode.is_job or spec.mode.is_global)
-    return is_lasting and spec.task.runtime is RuntimeKind.DOCKER
-
-
 def named(
-    view: View, spec: ServiceSpec, image: Declared, standby: StandbyPolicy | None, tell: Tell
+    view: View, spec: ServiceSpec, image: Declared, standby: StandbyPolicy | None
 ) -> ServiceSpec:
     """Return the spec with names for the unnamed volumes that this standby is to copy.
 
@@ -318,41 +305,4 @@ def named(
         used = max((x for x in (*paths, *volumes) if data and is_within(data, x)), default="")
         # Beside a named volume, a check refuses the mistaken mount.
         paths = [path for path in paths if path == used and not volumes_in(spec, 1)]
-    for path, name in dict(_outdated(view, spec, paths)).items():
-        said = f"the unnamed volume of {spec.name} at {path} gets no standby, since {name} has"
-        removal = f"`meshswarm volume rm {name} --force`"  # a kept revision may mount it
-        way = f"`down` and `up` return to that data, and {removal} deletes it"
-        tell(warning(f"{said} older data; {way}"))
-        paths.remove(path)
-    return with_given_names(spec, paths)
-
-
-def with_former_names(view: View, spec: ServiceSpec, image: Declared) -> ServiceSpec:
-    """Return the spec with the volumes that had a given name before `down`, standby or not."""
-    left, targets = left_by_down(view, spec), (x.target for x in unnamed(spec.task, image.paths))
-    return with_given_names(spec, (x for x in targets if given_name(spec.name, x, 1) in left))
-
-
-def left_by_down(view: View, spec: ServiceSpec) -> list[str]:
-    """Return the removed service's volumes that seem to have given names, and are not mounted."""
-    rows = (held for held in view.held_volumes.values() if held.service == spec.name)
-    return [
-        name
-        for held in (() if view.service_named(spec.name) else rows)
-        for name in sorted(places_of(held).keys() - {*volumes_in(spec, 1)})
-        if name.startswith(f"{spec.name}_") and name.endswith(f"_{held.slot}")
-    ]
-
-
-def _outdated(view: View, spec: ServiceSpec, paths: list[str]) -> Iterator[tuple[str, str]]:
-    """Yield each path whose name an earlier stack has used, while the slot has unnamed data."""
-    present = view.service_named(spec.name)
-    mounted = (
-        {mount.target for mount in present.spec.task.mounts if mount.source} if present else ()
-    )
-    for held in (row for row in view.held_volumes.values() if row.service == spec.name):
-        for path in paths if unnamed_home(view, held) else ():
-            if path not in mounted and (
-                name := given_name(spec.name, path, held.slot)
-            ) in places_of(held):
-                yield path, name
+    return with_given_names(spec, names_for(view, spec, paths))

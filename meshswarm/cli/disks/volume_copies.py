@@ -25,7 +25,7 @@ from meshswarm.reports.explain.group_words import (
 )
 from meshswarm.reports.problems.volume_groups import under_way
 from meshswarm.reports.wording import instant, node_name
-from meshswarm.store.lookups.disks import Needs, claims, engine_name, tasks_with
+from meshswarm.store.lookups.disks import Needs, claims, engine_name, is_renewed, tasks_with
 from meshswarm.store.lookups.volume_groups import group_among, why_cannot_start
 from meshswarm.store.lookups.volumes import RESTORED, names_on, places_of, slot_of
 from meshswarm.store.view import View
@@ -60,6 +60,7 @@ class ClusterVolumes:
         for node_id, items in stored.items():
             for item in items:
                 is_left = item.service_id not in shown and item.service_id not in view.services
+                is_left |= is_renewed(view, item)
                 is_users = item.is_own and (is_left or not item.slot)
                 is_users &= not item.id.startswith(FILES_VOLUME)
                 if (key := (item.id, node_id)) in self._copies or is_users:
@@ -221,7 +222,8 @@ class ClusterVolumes:
     def _unnamed(self, held: HeldVolumes, node_id: NodeId) -> tuple[int | None, str]:
         """Return the size and use of a slot's unnamed volumes."""
         slot = f"{held.unnamed_of}.{0 if held.slot == node_id else held.slot}"
-        sizes = [item.size_bytes for item in self._stored.get(node_id, ()) if item.slot == slot]
+        own = (item for item in self._stored.get(node_id, ()) if item.slot == slot)
+        sizes = [item.size_bytes for item in own if not is_renewed(self._view, item)]
         total = _sum(sizes)
         live = (task for task in self._view.tasks_on(node_id) if task.is_live)
         if any((task.service_id, slot_of(task)) == (held.unnamed_of, held.slot) for task in live):

@@ -14,6 +14,7 @@ from meshswarm.actions.stacks.removal import (
     with_dependents,
 )
 from meshswarm.actions.stacks.selection import selected
+from meshswarm.actions.standby.renewals import volumes_with_data, way_to_reuse
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.disks.commands import Yes
 from meshswarm.cli.project.choice import Grace, Project, SomeServices, folder_of, give_grace
@@ -90,6 +91,11 @@ def down(
             keeps_revisions=not volumes,
         ),
     )
+    for spec in () if volumes else (view.find_service(name).spec for name in names):
+        if kept := volumes_with_data(view, spec):
+            say(
+                f"note: {spec.name} gets new unnamed volumes at the next `up`; {way_to_reuse(kept)}"
+            )
     was_there = names if services else stack in view.stacks
     say(
         f"{what} removed"

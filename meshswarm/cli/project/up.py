@@ -77,6 +77,22 @@ RemoveOrphans = Annotated[
 Recreate = Annotated[
     bool, typer.Option("--force-recreate", help="Replace the tasks even if nothing has changed.")
 ]
+Renew = Annotated[
+    bool,
+    typer.Option(
+        "--renew-anon-volumes",
+        "-V",
+        help="Replace the tasks, and give them new unnamed volumes. The old data is retained.",
+    ),
+]
+Reuse = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--reuse-volume",
+        metavar="VOLUME",
+        help="Return to a protected unnamed volume that `down` or -V has left.",
+    ),
+]
 Scale = Annotated[
     list[str] | None,
     typer.Option(
@@ -124,6 +140,8 @@ def up(
     no_prefix: NoPrefix = False,
     accepts_database_changes: AcceptDatabase = False,
     rehearse: Rehearse = None,
+    renew: Renew = False,
+    reuse: Reuse = None,
 ) -> None:
     """Deploy this folder's project, and follow its logs.
 
@@ -140,7 +158,8 @@ def up(
         project = find_project(None, files, name, profiles, env_files)
         loaded, only = _load(options, project, services or (), with_needed=not no_deps)
         loaded = scaled(loaded, [split_count(x, "SERVICE=N", "--scale") for x in scale or ()])
-    named = part_of(loaded.spec, selected(loaded.spec, services or (), with_needed=False)).services
+    named = _named(loaded.spec, services or ())
+    loaded = evolve(loaded, renewed=named if renew else frozenset(), reused=frozenset(reuse or ()))
     choices = Choices(
         project=project,
         only=only,
@@ -150,7 +169,7 @@ def up(
         rebuild=rebuild,
         build_on=build_on,
         resolve=Resolve(pull.replace("missing", "changed")) if pull else resolve,
-        recreated={spec.name for spec in named if recreate},
+        recreated=named if recreate else (),
         with_logins=with_logins,
         message=message,
         rollback_on_failure=rollback_on_failure,
@@ -163,6 +182,12 @@ def up(
     options = evolve(options, color=When.NEVER) if no_color else options
     _deploy(options, loaded, choices, None if no_wait else timeout, yes=yes)
     return None if detach or no_wait else _follow(options, part_of(loaded.spec, only), no_prefix)
+
+
+def _named(stack: StackSpec, names: Sequence[str]) -> frozenset[str]:
+    """Return the full names of these services, or of all, without jobs."""
+    chosen = part_of(stack, selected(stack, names, with_needed=False))
+    return frozenset(spec.name for spec in chosen.services)
 
 
 def _deploy(

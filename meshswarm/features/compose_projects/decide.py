@@ -12,7 +12,7 @@ from meshswarm.errors import Conflict
 from meshswarm.features.compose_projects.messages import Handover, OldContainer, Sight
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
-from meshswarm.model.given_names import given_name, has_given_name
+from meshswarm.model.given_names import has_given_name
 from meshswarm.model.host_data import PathLook, is_path, path_of
 from meshswarm.model.node import Availability, Node
 from meshswarm.model.service import ServiceSpec
@@ -172,9 +172,6 @@ def obstacles(
                 )
             for node in (name_of(view, on) for on in places if on != old.node.id):
                 yield f"the cluster has other data in {now} on {node}; {way_to_clear(now, node)}"
-            given = given_name(spec.name, at, container.number)
-            for on in sorted(on for name, on in held if name == given and not was):
-                yield earlier_copy(f"{container.name}:{at}", given, name_of(view, on))
 
 
 def file_obstacles(view: View, old: OldProject, sights: Mapping[NodeId, Sight]) -> Iterator[str]:

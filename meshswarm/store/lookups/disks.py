@@ -14,6 +14,7 @@ from meshswarm.formats.placeholders import partly_filled
 from meshswarm.formats.wording import first_few
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.model.disk_use import Item, ItemKind, id_key, images_of
+from meshswarm.model.given_names import renewal_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Task
 from meshswarm.model.volume import MountKind
@@ -106,6 +107,12 @@ def claims(view: View, node_id: NodeId, volume: str) -> list[str]:
     return sorted({f"{task.service_name}.{task.slot or node_id}" for task in tasks})
 
 
+def is_renewed(view: View, item: Item) -> bool:
+    """Return whether `up -V` has given the service of this unnamed volume another one."""
+    service = view.services.get(item.service_id)
+    return service is not None and item.renewal != renewal_of(service.spec.task)
+
+
 def in_words(users: list[str]) -> str:
     """Return the first few users, and the number of the others."""
     return first_few(users, MOST_NAMED)
@@ -149,7 +156,7 @@ class Needs:
                 return _without_repeats(set[str]().union(*found))
             case ItemKind.VOLUME if item.slot:
                 service = self._view.services.get(item.service_id)
-                return [service.spec.name] if service else []
+                return [service.spec.name] if service and not is_renewed(self._view, item) else []
             case ItemKind.VOLUME:
                 return claims(self._view, node_id, item.id) or self.of_volume(item.id)
 

@@ -9,7 +9,7 @@ from meshswarm.errors import Invalid, NotFound
 from meshswarm.formats.placeholders import partly_filled
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.databases import database_of, volumes_with_data
-from meshswarm.model.given_names import given_name, has_given_name
+from meshswarm.model.given_names import for_slot, given_names_of
 from meshswarm.model.host_data import common_volumes, fenced, is_path, is_shared, path_of
 from meshswarm.model.network import TRIAL_NETWORK
 from meshswarm.model.node import NodeState
@@ -167,8 +167,7 @@ def awaits_carrying(view: View, spec: ServiceSpec, slot: int | str) -> bool:
     held = view.held_volumes.get(f"{spec.name}.{slot}")
     if held is None or unnamed_home(view, held) is None:
         return False
-    given = (mount.target for mount in spec.task.mounts if has_given_name(spec.name, mount))
-    return any(given_name(spec.name, name, slot) not in places_of(held) for name in given)
+    return any(for_slot(x, slot) not in places_of(held) for x in given_names_of(spec).values())
 
 
 def retains_unnamed(view: View, held: HeldVolumes) -> bool:

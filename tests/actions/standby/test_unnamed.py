@@ -1,6 +1,6 @@
 """A standby covers unnamed volumes too, and no takeover deletes those that it does not cover."""
 
-from unittest.mock import AsyncMock, Mock
+import re
 
 import pytest
 from attrs import evolve
@@ -8,11 +8,10 @@ from attrs import evolve
 from meshswarm.actions.events import ignore
 from meshswarm.actions.stacks.prepare import USUAL, checked_stack
 from meshswarm.actions.stacks.project import find_project, load_with
-from meshswarm.actions.standby import protection
 from meshswarm.control.standby.wanted import volumes_in
-from meshswarm.errors import Unavailable
+from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.formats import codec
-from meshswarm.model.given_names import Declared, given_name, has_given_name
+from meshswarm.model.given_names import Declared, for_slot, given_name, has_given_name, renewal_of
 from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.model.task import TaskState, TaskStatus
 from meshswarm.model.volume import OF_COMPOSE, Mount, MountKind
@@ -52,8 +51,9 @@ IMAGES = {
 class Images(Shop):
     """The images declare volumes, and the tasks report the unnamed ones."""
 
-    def up(self, top=AUTO, *, known=IMAGES, **services):
+    def up(self, top=AUTO, *, known=IMAGES, renew=(), reuse=(), **services):
         self.told, loaded = [], project(top, **services)
+        loaded = evolve(loaded, renewed=frozenset(renew), reused=frozenset(reuse))
         images = {service.name: service.task.image for service in loaded.spec.services}
         declared = {name: known[image] for name, image in images.items() if image in known}
         stack = checked_stack(self.view, evolve(loaded, declared=declared), USUAL, self.told.append)
@@ -89,6 +89,15 @@ class Images(Shop):
     def sources(self):
         return [mount.source for mount in self.view.find_service("shop_db").spec.task.mounts]
 
+    def down(self, *, keeps_revisions=True):
+        self.do(RemoveStack(name="shop", keeps_revisions=keeps_revisions))
+        self.wait(60_000)
+        return self
+
+    def offered(self):
+        """Return the volumes to which the printed command returns."""
+        return re.findall(r"--reuse-volume (\S+)", " ".join(map(str, self.told)))
+
     def codes(self):
         found = findings(self.view, self.now_ms)
         return {
@@ -102,6 +111,7 @@ class Images(Shop):
 
 
 GIVEN = given_name("shop_db", "/var/lib/mysql")
+SECOND, THIRD = (given_name("shop_db", "/var/lib/mysql", generation=n) for n in (2, 3))
 
 
 def test_names_differ_for_each_path():
@@ -200,18 +210,105 @@ def test_a_rollback_of_the_stack_keeps_the_name():
 
 @pytest.mark.parametrize("db", [MARIA, keyed(MARIA, "false"), f"{MARIA}, deploy: {{replicas: 2}}"])
 @pytest.mark.parametrize("top", ["", AUTO, "x-meshswarm: {standby: false}"])
-def test_up_finds_the_volume_after_down_with_or_without_a_standby(top, db):
-    shop = Images().up(db=MARIA)
-    shop.do(RemoveStack(name="shop"))
-    shop.up(top, db=db)
+def test_the_printed_option_finds_the_volume_after_down_with_or_without_a_standby(top, db):
+    shop = Images().up(db=MARIA).down().up(top, db=db)
+    assert (False, [ROWS]) == (GIVEN in shop.sources(), shop.offered())
+    shop.up(top, db=db, reuse=[ROWS])
+    assert ([GIVEN], True) == (shop.sources(), "shop_db.1" in shop.running())
+    assert ([GIVEN], []) == (shop.up(top, db=db).sources(), shop.offered())
+
+
+@pytest.mark.parametrize("keeps_revisions", [True, False])
+@pytest.mark.parametrize("db", [MARIA, LOGGING])
+def test_down_and_up_renew_the_volume_and_retain_the_old_one(db, keeps_revisions):
+    shop = Images().up(db=db).down(keeps_revisions=keeps_revisions).up(db=db)
+    assert (SECOND, [ROWS]) == (shop.sources()[-1], shop.offered())
+    second = "shop_db_var-lib-mysql.v2_1"
+    assert {ROWS, second} <= {name for group in shop.groups() for name in group}
+    assert (SECOND, []) == (shop.up(db=db).sources()[-1], shop.offered())
+    shop.down(keeps_revisions=keeps_revisions).up(db=db)
+    assert (THIRD, [second]) == (shop.sources()[-1], shop.offered())
+
+
+def test_a_renewed_volume_survives_its_node():
+    shop = Images().up(db=LOGGING).up(db=LOGGING, renew=["shop_db"])
+    assert (SECOND, True) == (shop.sources()[-1], shop.survives_together())
+
+
+def test_the_volume_that_was_used_last_is_offered():
+    shop = Images().up(db=MARIA).down().up(db=MARIA).up(db=MARIA, reuse=[ROWS])
+    assert ([THIRD], [ROWS]) == (shop.down().up(db=MARIA).sources(), shop.offered())
+
+
+def test_the_option_right_after_down_renews_nothing():
+    shop = Images().up(db=MARIA).down().up(db=MARIA, reuse=[ROWS])
+    assert ([GIVEN], [], {(ROWS,)}) == (shop.sources(), shop.offered(), shop.groups())
+
+
+@pytest.mark.parametrize("is_up_again", [False, True])
+def test_a_rollback_after_down_has_the_old_data(is_up_again):
+    shop = Images().up(db=MARIA).down()
+    if is_up_again:
+        shop.up(db=MARIA)
+    shop.do(RollBackStack(name="shop", to=1))
+    shop.wait(300_000)
     assert ([GIVEN], True) == (shop.sources(), "shop_db.1" in shop.running())
 
 
+@pytest.mark.parametrize("db", [MARIA, LOGGING, keyed("image: 'postgres:17'", "postgres")])
+def test_renewing_gives_a_running_service_the_next_generation(db):
+    shop = Images().up(db=db)
+    first = shop.sources()[-1]
+    shop.up(db=db, renew=["shop_db"])
+    second = first.replace("_{{", ".v2_{{")
+    assert (second, [for_slot(first, 1)]) == (shop.sources()[-1], shop.offered())
+    assert (False, True) == (shop.has_told("{{"), "shop_db.1" in shop.running())
+    assert for_slot(second, 1) in {name for group in shop.groups() for name in group}
+    revision = shop.view.find_service("shop_db").revision
+    assert revision == shop.up(db=db).view.find_service("shop_db").revision
+
+
+def test_renewing_without_a_standby_changes_a_label_that_only_a_rollback_undoes():
+    def renewal():
+        return renewal_of(shop.view.find_service("shop_db").spec.task)
+
+    shop = Images().up("", db=MARIA).up("", db=MARIA, renew=["shop_db"])
+    assert ([], True) == (shop.sources(), shop.has_told("meshswarm rollback -p shop"))
+    first = renewal()
+    shop.up("", db=f"{MARIA}, command: other")
+    assert "" != first == renewal()
+    shop.do(RollBackStack(name="shop", to=1))
+    assert "" == renewal()
+    shop.up("", db=MARIA, renew=["shop_db"])
+    assert renewal() not in ("", first)
+
+
+def test_only_an_earlier_volume_of_a_present_path_can_be_reused():
+    shop = Images().up(db=LOGGING).up(db=LOGGING, renew=["shop_db"])
+    for name in ("shop_cache", "shop_db_var-lib-mysql.v7_1"):
+        with pytest.raises(NotFound, match=name):
+            shop.up(db=LOGGING, reuse=[name])
+    with pytest.raises(Conflict, match="same path"):
+        shop.up(db=LOGGING, reuse=[ROWS, "shop_db_var-lib-mysql.v2_1"])
+    with pytest.raises(NotFound, match=ROWS):  # no node could inspect the image
+        shop.down().up(db=LOGGING, known={}, reuse=[ROWS])
+
+
+def test_nothing_is_renewed_while_a_node_runs_the_last_release():
+    shop = Images().up(db=MARIA).down()
+    node = shop.view.nodes[C.id]
+    node = evolve(node, description=evolve(node.description, meshswarm_version="0.6.0"))
+    view, loaded = evolve(shop.view, nodes=shop.view.nodes.set(C.id, node)), project(AUTO, db=MARIA)
+    with pytest.raises(Unavailable) as refusal:
+        checked_stack(view, evolve(loaded, declared={"shop_db": IMAGES["mariadb"]}), USUAL, ignore)
+    assert f"--reuse-volume {ROWS}" in refusal.value.hint
+
+
 def test_the_data_of_an_earlier_stack_never_replaces_newer_unnamed_data():
-    shop = Images().up(db=MARIA)
-    shop.do(RemoveStack(name="shop"))
-    shop.up("", known={}, db=MARIA).up(db=MARIA)
-    assert ([], True) == (shop.sources(), shop.has_told(f"{ROWS} has older data"))
+    shop = Images().up(db=MARIA).down().up("", known={}, db=MARIA)
+    home = shop.running()["shop_db.1"]
+    assert [SECOND] == shop.up(db=MARIA).sources()
+    assert home == shop.first_place("shop_db_var-lib-mysql.v2_1")
 
 
 def test_a_stack_is_not_gathered_without_its_unnamed_volumes():
@@ -221,23 +318,6 @@ def test_a_stack_is_not_gathered_without_its_unnamed_volumes():
     assert (before, True) == (shop.running(), shop.has_told("one moment"))
     shop.up(db=LOGGING, web=keyed(WEB, "true"))
     assert (before["shop_db.1"], 1) == (shop.first_place(ROWS), len(shop.groups()))
-
-
-@pytest.mark.parametrize("top", [AUTO, ""])
-async def test_a_failed_inspection_after_down_does_not_start_the_service_empty(monkeypatch, top):
-    monkeypatch.setattr(protection, "declared_volumes", AsyncMock(return_value={}))
-    digests = AsyncMock(return_value=({"shop_db": ""}, None))
-    monkeypatch.setattr(protection, "resolve_digests", digests)
-
-    async def inspect():
-        client, loaded = Mock(read=AsyncMock(return_value=shop.view)), project(top, db=MARIA)
-        await protection.with_declared(client, loaded, USUAL.resolve, (), ignore, pull_s=1)
-
-    shop = Images().up(db=MARIA)
-    await inspect()
-    shop.do(RemoveStack(name="shop"))
-    with pytest.raises(Unavailable, match=ROWS):
-        await inspect()
 
 
 def test_a_name_that_a_user_has_written_is_not_a_given_one():

@@ -22,6 +22,7 @@ from meshswarm.features.backup.leader import keeper
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.backup import OPEN_MS, Import, Opening, Restore, trial_name
 from meshswarm.model.backup_messages import Replaced
+from meshswarm.model.given_names import given_name
 from meshswarm.model.volume_backup import KeptBackup, backup_name
 from meshswarm.store.command_access import Touched, check_command, check_stacks
 from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
@@ -86,6 +87,16 @@ def test_a_backup_is_made_while_another_kind_of_copy_is_open(world):
     wish = choice(world, "shop_db", [("shop_data", world.now_ms + 1_000)])
     world.do(BeginRestores(restores=(plan_open(world.view, evolve(wish, copy=wish.copies[0])),)))
     assert {world.night, world.back_up()} == set(world.view.backups)
+
+
+def test_a_backup_from_before_a_renewal_fills_the_present_volume():
+    first, second = (given_name("db", "/data", generation=number) for number in (1, 2))
+    world = World(plain("db", first))
+    world.back_up()
+    world.deploy(plain("db", second))
+    world.wait(60_000)
+    (row,) = plan_swaps(world.view, choice(world, "db"))
+    assert (("db_data.v2_1",), "db_data_1") == (row.names, row.source_of("db_data.v2_1"))
 
 
 def test_the_file_of_one_replica_does_not_go_to_all():

@@ -22,6 +22,7 @@ from meshswarm.features.backup.decide.trials import start_order
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import Opening, OriginKind, Part, Restore, is_inner_path
+from meshswarm.model.given_names import split_generation
 from meshswarm.model.host_data import below, device_path, is_path, is_within
 from meshswarm.model.node import Availability, Node
 from meshswarm.model.service import ServiceSpec
@@ -259,7 +260,12 @@ def _in_place(view: View, choice: Choice, sources: Sequence[Data]) -> dict[Data,
     living = restores.data_named(view, choice.name) if is_used else sources
     for data in (x for x in living if x in sources and x.node_id):
         places = {(f"{spec.name}.{slot}", x.target) for spec, slot, x in _mounts(view, data)}
-        found[data] = [data, *(x for x in unnamed if (x.slots[0], x.target) in places)]
+        first, _ = split_generation(data.name)
+        renewed = (
+            x for x in sources if x.name != data.name and split_generation(x.name)[0] == first
+        )
+        earlier = sorted(renewed if places else (), key=lambda x: -split_generation(x.name)[1])
+        found[data] = [data, *earlier, *(x for x in unnamed if (x.slots[0], x.target) in places)]
     return found
 
 

@@ -50,6 +50,7 @@ from meshswarm.model.disk_use import (
     RemoveRequest,
     images_of,
 )
+from meshswarm.model.given_names import RENEWAL
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.task import Reason
 from meshswarm.store.assignments import Assignment
@@ -185,7 +186,7 @@ def ended_containers(records: Records) -> list[Item]:
 
 def _identity(item: Item) -> tuple[object, ...]:
     """Return the facts on which the manager has allowed the removal."""
-    return item.names, item.is_own, item.slot
+    return item.names, item.is_own, item.slot, item.renewal
 
 
 def _needs(assignment: Assignment, item: Item) -> bool:
@@ -344,6 +345,7 @@ class EngineStorage(EngineConnection):
                 project=(volume.get("Labels") or {}).get(f"{COMPOSE}.project", ""),
                 is_local=folders.is_plain(volume) or bool(folders.in_group(volume)),
                 slot=_slot_of(volume.get("Labels") or {}),
+                renewal=(volume.get("Labels") or {}).get(RENEWAL, ""),
                 driver=volume["Driver"],
                 path=str(folders.in_group(volume) or volume.get("Mountpoint", "")),
                 created_at_ms=instant_ms(volume.get("CreatedAt", "")) or 0,

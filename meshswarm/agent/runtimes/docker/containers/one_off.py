@@ -19,7 +19,7 @@ from meshswarm.agent.runtimes.docker.engine.calls import Engine
 from meshswarm.agent.runtimes.interface import Board, Pipe, RuntimeFailure
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, TaskId
-from meshswarm.model.given_names import given_name
+from meshswarm.model.given_names import is_given_name
 from meshswarm.model.pipe import PipeRequest, WindowSize
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason
@@ -175,7 +175,7 @@ def _mounts_of(task: Json) -> list[Json]:
     service, slot = (labels.get(PREFIX + key, "") for key in ("service", "slot"))
     return [
         {"Type": "volume", "Target": mount["Target"]}
-        if mount.get("Source") == given_name(service, mount["Target"], slot)
+        if is_given_name(mount.get("Source") or "", service, mount["Target"], slot)
         else mount
         for mount in task["HostConfig"].get("Mounts") or ()
     ]

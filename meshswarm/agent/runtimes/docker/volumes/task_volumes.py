@@ -4,7 +4,8 @@ A service (`volumes: [/data]`) or its image can declare a volume without a name.
 here, and labels that identify its slot. The slot's next container gets the same volume, as with
 Compose. The volume is removed once the slot has left this node, unless the managers list the slot
 as retained, as they do after a takeover and after the removal of its service.
-If a deploy names the volume, its data is copied into the named one.
+If a deploy names the volume, its data is copied into the named one. After `up -V` the slot gets new
+volumes, and the old ones stay for a rollback.
 
 *Invariant:* a volume that is neither ours nor adopted from Compose is never removed, nor is the
 content of any volume.
@@ -44,7 +45,7 @@ from meshswarm.agent.runtimes.interface import Board, DataGone, DataInUse, Place
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.agent.volumes import folders
 from meshswarm.ids import ClusterId, NodeId, ServiceId, TaskId
-from meshswarm.model.given_names import given_name, unnamed
+from meshswarm.model.given_names import RENEWAL, is_given_name, renewal_of, unnamed
 from meshswarm.model.host_data import is_of_host, is_path, outlasts_reboot, path_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, Task
@@ -118,7 +119,7 @@ class Volumes:
             }
             await self._check_compose(assignment.task.stack, assignment.task.service_name, written)
             await self._carry_over(assignment)
-            named = await self._named(assignment.task, unnamed(spec, declared))
+            named = await self._named(assignment, unnamed(spec, declared))
             names = [str(mount.source) for mount in named]
             self._promised.update(names)
             try:
@@ -165,11 +166,11 @@ class Volumes:
             return
         found = await self._listed(self._ours, is_idle=False)
         idle = {volume["Name"] for volume in await self._listed(self._ours, is_idle=True)}
-        used = {_use_of(volume) for volume in found if volume["Name"] not in idle}
+        used = {(_use_of(x), _renewal(x)) for x in found if x["Name"] not in idle}
         occupied = {(held.service_id, held.slot) for held in self._board.all()}
         markers = Counter(volume["Labels"].get(STANDS_FOR) for volume in found)
         for volume in found:
-            place, _ = use = _use_of(volume)
+            (place, _), _ = use = _use_of(volume), _renewal(volume)
             adopted = volume["Labels"].get(STANDS_FOR)
             if adopted and place in occupied:
                 continue  # a marker is idle even while a container has the adopted volume
@@ -263,6 +264,8 @@ class Volumes:
         olds = await self._of_compose(task.stack, task.service_name, number, "oneoff=False")
         if not olds or await self._looks.run(self._engine.is_running, olds[0]["Id"]):
             return
+        if RENEWAL in labels:
+            return
         taken = {_use_of(container)[1] for container in await self._listed(labels, is_idle=False)}
         for at, name in _volumes_in(olds[0]).items():
             if container_spec.NAMELESS.fullmatch(name) and at not in taken:
@@ -306,15 +309,14 @@ class Volumes:
         said = f"the volume {mount.source} keeps the labels that it was made with"
         return [f"{said}: {'; '.join(others)}"] if others else []
 
-    async def _named(self, task: Task, mounts: Iterable[Mount]) -> list[Mount]:
+    async def _named(self, assignment: Assignment, mounts: Iterable[Mount]) -> list[Mount]:
         """Return these mounts with the volumes that the slot has already, or with names for new
         ones."""
         mounts = list(mounts)
         if not mounts:
             return []
         self.has_named = True
-        place = (task.service_id, task.slot)
-        labels = self._ours | container_spec.slot_labels(*place)
+        task, labels = assignment.task, self._labels_for(assignment)
         await self._adopt(task, labels)
         known = await self._inherited(task, labels)
         named: list[Mount] = []
@@ -324,15 +326,23 @@ class Volumes:
             named.append(evolve(mount, source=name, labels=dict(mount.labels) | own))
         return named
 
+    def _labels_for(self, assignment: Assignment) -> dict[str, str]:
+        """Return the labels that all unnamed volumes of the task have."""
+        task, renewal = assignment.task, renewal_of(assignment.spec)
+        labels = self._ours | container_spec.slot_labels(task.service_id, task.slot)
+        return labels | {RENEWAL: renewal} if renewal else labels
+
     async def _carry_over(self, assignment: Assignment) -> None:
         """Fill each volume that a deploy has just named with the data of the unnamed one."""
         task, spec = assignment.task, assignment.spec
         given = [
-            x for x in spec.mounts if x.source == given_name(task.service_name, x.target, task.slot)
+            x
+            for x in spec.mounts
+            if is_given_name(x.source or "", task.service_name, x.target, task.slot)
         ]
         if not (new := [mount for mount in given if mount.source not in assignment.kept_volumes]):
             return
-        labels = self._ours | container_spec.slot_labels(task.service_id, task.slot)
+        labels = self._labels_for(assignment)
         await self._adopt(task, labels)
         known = await self._inherited(task, labels)
         for mount in (mount for mount in new if mount.target in known):
@@ -362,15 +372,19 @@ class Volumes:
         ]
         beside: set[str] = set()
         ended: list[Json] = []
+        renewal = labels.get(RENEWAL, "")
         for held, container in zip(others, containers, strict=True):
             if container is not None and held.task_id in wanted:
                 beside |= set(_volumes_in(container))
             elif container is not None and not container["State"]["StartedAt"].startswith(NEVER):
                 ended.append(container)
         listed = sorted(await self._listed(labels, is_idle=False), key=lambda v: v["CreatedAt"])
+        listed = [volume for volume in listed if _renewal(volume) == renewal]
         found = {_use_of(x)[1]: str(x["Labels"].get(STANDS_FOR, x["Name"])) for x in listed}
         ours = set(found.values())
-        for container in sorted(ended, key=_ended_at):
+        for container in sorted(
+            (x for x in ended if _renewal(x["Config"]) == renewal), key=_ended_at
+        ):
             volumes = _volumes_in(container).items()
             found |= {
                 at: name
@@ -439,6 +453,10 @@ def _ended_at(container: Json) -> tuple[bool, str]:
     """Sort containers by the time when they ended; running ones come last."""
     state = container["State"]
     return state["Status"] in _ALIVE, state["FinishedAt"]
+
+
+def _renewal(described: Json) -> str:
+    return str(described["Labels"].get(RENEWAL, ""))
 
 
 def _use_of(volume: Json) -> tuple[Place, str]:
