@@ -64,7 +64,7 @@ async def locate(
     paths = sorted({path for spec in specs for path in new_paths(view, spec)})
     if len(view.servers()) < 2:
         return Located(specs=tuple(specs))
-    at_paths = await _looks(client, view, paths, tell) if paths else {}
+    at_paths = await looks_at(client, view, paths, tell) if paths else {}
     in_volumes = await _volume_looks(client, view, specs, gone, tell, moves_in=moves_in)
     looks = {x: {**at_paths.get(x, {}), **in_volumes.get(x, {})} for x in {*at_paths, *in_volumes}}
     if not looks:
@@ -197,7 +197,7 @@ async def _volume_looks(
     return {node_id: sight.looks for node_id, sight in sights.items()}
 
 
-async def _looks(client: Client, view: View, paths: list[str], tell: Tell) -> Looks:
+async def looks_at(client: Client, view: View, paths: list[str], tell: Tell) -> Looks:
     """Return the answers of the nodes with an engine, and warn of those that gave none."""
     looks: dict[NodeId, dict[str, PathLook]] = {}
     silent: list[str] = []

@@ -37,12 +37,14 @@ from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.model.kept_logs import LIST_KEPT, READ_KEPT
 from meshswarm.model.node import NodeDescription
+from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.volume_group import PoolFacts
 from meshswarm.model.volume_group_messages import CONVERT_RETAINED
 from meshswarm.node import systemd
 lazy from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
 lazy from meshswarm.features.compose_projects.agent import ProjectEngine, Projects
+lazy from meshswarm.features.compose_projects.giving import Departures, GivingEngine
 lazy from meshswarm.features.images.agent.cluster_calls import ClusterCalls
 lazy from meshswarm.features.images.agent.prefetching import Prefetcher
 lazy from meshswarm.features.images.agent.service import ImageService
@@ -77,6 +79,7 @@ def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     fetch = _add_prefetching(agent)
     logs, data = _add_kept_logs(agent), _add_volumes(agent, fetch)
     data.await_log = logs.await_copy
+    _add_departures(agent, images, logs)
     _add_backups(agent, data, _add_standby(agent, keys, fetch, logs, data), images)
     _add_entry(agent)
 
@@ -144,6 +147,21 @@ def _add_compose_projects(agent: Agent) -> None:
     projects.serve(agent.endpoint)
     agent.describers.append(projects.described)
     agent.parts["projects of Compose"] = projects.run
+
+
+def _add_departures(agent: Agent, images: ImageService | None, logs: LogKeeper) -> None:
+    pinned, me = getattr(agent.runtimes.get(RuntimeKind.DOCKER), "pinned", None), agent.identity
+    if images is None or pinned is None:
+        return
+
+    async def name_image(needed: NeededImage) -> None:
+        await images.give_away(await pinned.obtain(needed.spec, lambda _: None), needed.image)
+
+    engine = GivingEngine(agent.settings.docker_host, 1, me.cluster_id, me.node_id)
+    engine.await_log = logs.await_copy
+    forbids_paths = "bind" in agent.settings.forbid
+    departures = Departures(engine, name_image, me.name, forbids_paths=forbids_paths)
+    departures.serve(agent.endpoint)
 
 
 def _add_images(agent: Agent) -> ImageService | None:

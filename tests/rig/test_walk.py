@@ -3,6 +3,7 @@ fail."""
 
 import json
 import re
+import sys
 
 import pytest
 from attrs import evolve
@@ -11,6 +12,7 @@ from tests.support.dev import eventually
 from tests.support.forked import Forked
 from tests.support.seeds import sampled
 from tools.walk.life import Life
+from tools.walk.sides import Side
 from tools.walk.steps import Step
 from tools.walk.walker import Tally, drawn, live
 from tools.walk.world import world
@@ -150,6 +152,60 @@ def test_a_project_moves_in_again_after_down_and_its_second_start_is_reported(li
     eventually(lambda: advice in " ".join(run("why", db).stdout.split()))
     old.engines[0].docker(*hint.split())
     eventually(lambda: "a second time" not in run("why", db).stdout)
+
+
+@pytest.mark.covered_by(
+    "tests/cli/volumes/test_to_compose.py::test_the_data_is_gathered_released_and_forgotten",
+    "tests/docker/test_to_compose.py::test_compose_finds_all_data",
+)
+def test_a_stack_returns_to_compose_with_its_images_and_data_and_moves_in_again(life):
+    db, web = map(PLAIN.names.get, ("db", "web"))
+    paths = ["/data/mark", "/unnamed/mark", "/own/mark"]
+    (life.folder / "own").mkdir()
+    (life.folder / "own" / "note").write_text("of the project\n")
+    services = {db: {"volumes": ["/unnamed", "./own:/own"]}}
+    services[web] = {"volumes": ["/modules"], "x-meshswarm": {"volumes": {"standby": False}}}
+    services[web]["x-meshswarm"]["placement"] = {"affinity": [db]}
+    override = {"services": services, "x-meshswarm": {"standby": "auto"}}
+    (life.folder / "compose.override.yml").write_text(json.dumps(override))
+
+    def must(side, *words):
+        done = side.run(*words)
+        assert 0 == done.returncode, done.stderr
+        sys.stderr.write(f"{words}\n{done.stdout}{done.stderr}")
+        return done
+
+    def marks(side):
+        shell = "for x; do cat $x 2>/dev/null || echo -; done"
+        of_db = must(side, "exec", "-T", db, "sh", "-c", shell, "sh", *paths).stdout
+        return (
+            of_db + must(side, "exec", "-T", web, "sh", "-c", shell, "sh", "/modules/mark").stdout
+        ).split()
+
+    must(life.ours, "up", "-d")
+    must(life.ours, "exec", "-T", db, "sh", "-c", f"echo a | tee {' '.join(paths)}")
+    must(life.ours, "exec", "-T", web, "sh", "-c", "echo a >/modules/mark")
+    must(life.ours, "up", "-d", "-V")
+    assert ["a", "-", "a", "-"] == marks(life.ours)
+    must(life.ours, "rollback")
+    assert ["a"] * 4 == marks(life.ours)
+    must(life.ours, "down")
+    (option,) = re.findall(r"--reuse-volume\s+(\S+)", must(life.ours, "up", "-d").stderr)
+    assert ["a", "-", "a", "-"] == marks(life.ours)
+    must(life.ours, "up", "-d", "--reuse-volume", option)
+    must(life.ours, "exec", "-T", web, "sh", "-c", "echo a >/modules/mark")
+
+    host = must(life.ours, "down", "--to-compose", "--yes").stderr.split()[-1]
+    for words in ("down --to-compose", "prune --volumes --all --yes", "down -v --yes"):
+        must(life.ours, *words.split())
+    old = Side(life.world.rig, [life.world.hosts.engines[host]], life.folder, life.project)
+    try:
+        must(old, "up", "-d", "--no-build", "--pull=never")
+        assert ["a"] * 4 == marks(old)
+        must(life.ours, "up", "-d", "--yes")
+        assert ["a"] * 4 == marks(life.ours)
+    finally:
+        old.run("down")
 
 
 def test_a_node_that_returns_starts_no_second_writer_beside_compose(life):

@@ -192,6 +192,18 @@ async def declared_volumes(
     }
 
 
+async def fetch_on(
+    client: Client, view: View, stack: str, images: Sequence[NeededImage], node: Node, tell: Tell
+) -> None:
+    """Let one node get these images. Raises `Unavailable` if it does not get one of them."""
+    searches = [Search(needed, [], [node], [], True) for needed in images]
+    await _admit(client, view, searches)
+    await _Asking(client, await client.read(*TABLES), stack, tell).search_all(searches)
+    for search in (search for search in searches if not search.is_found):
+        said = f"{node.name} cannot get {search.needed.image}"
+        raise Unavailable(said, details=list(search.causes()), hint=UNCHANGED)
+
+
 async def content_on(client: Client, view: View, asked: Prefetch, tell: Tell) -> str:
     """Let one node get an image, and return the hash of its content; "" if the node cannot."""
     asking = _Asking(client, view, asked.stack, tell)

@@ -186,7 +186,7 @@ async def move(
         tell(accepted(row, "unchanged"))
         return
     if target.id != row.moves_to:
-        _check_move(view, row, target, force=force)
+        check_move(view, row, target, force=force)
         await client.propose(MoveVolumeGroup(id=row.id, node_id=target.id))
     if detach:
         tell(accepted(row, "moving"))
@@ -194,7 +194,8 @@ async def move(
         await follow_switch(client, evolve(row, moves_to=target.id), "moved", wait_s, tell)
 
 
-def _check_move(view: View, row: VolumeGroup, target: Node, *, force: bool) -> None:
+def check_move(view: View, row: VolumeGroup, target: Node, *, force: bool) -> None:
+    """Raise `Conflict` if the group cannot move to the node."""
     cannot = f"{row.title} cannot move to {target.name}"
     if row.is_seized:
         raise Conflict(f"{cannot}: its standby is taking over", hint="meshswarm volume ls")

@@ -152,7 +152,7 @@ def _graft_one(place: Path, new: Path, outside: Path | None, lock: int) -> None:
     if outside is None:
         _run("rm", "-rf", "--one-file-system", str(place), stdin=lock)
     if os.path.lexists(place) and (place.is_dir() or scratch.is_dir()):
-        _exchange(scratch, place)
+        exchange(scratch, place)
         _run("rm", "-rf", str(scratch), stdin=lock)
     else:
         scratch.rename(place)
@@ -225,13 +225,14 @@ def replace_in_volume_group(folder: Path, staged: Path) -> None:
         try:
             _run("cp", "-aT", "--preserve=xattr", str(staged), str(scratch), stdin=lock)
             sync(scratch)
-            _exchange(scratch, folder)
+            exchange(scratch, folder)
         finally:
             _run("rm", "-rf", str(scratch), stdin=lock)
     sync(folder)
 
 
-def _exchange(one: Path, other: Path) -> None:
+def exchange(one: Path, other: Path) -> None:
+    """Let two files or folders of one file system change places, in one step."""
     rename = ctypes.CDLL(None, use_errno=True).renameat2
     if rename(_AT_FDCWD, bytes(one), _AT_FDCWD, bytes(other), _RENAME_EXCHANGE):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

@@ -1,4 +1,4 @@
-"""Define the calls with which a deploy asks an agent about a project, and takes it over."""
+"""Define the calls that ask an agent about a project, take it over, and give it back."""
 
 from collections.abc import Mapping
 
@@ -9,6 +9,7 @@ from meshswarm.cluster.agents.node_method import NodeCall, NodeMethod
 from meshswarm.formats import codec
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.host_data import PathLook
+from meshswarm.model.registry import NeededImage
 from meshswarm.store.command_access import Touched, check_stacks
 from meshswarm.store.view import View
 
@@ -21,6 +22,9 @@ the cluster has the stack, the agent starts them again."""
 
 RESUME, REMOVE = "project.resume", "project.remove"
 """Take a `Handover`, and undo `HALT` or remove the containers. Their volumes stay."""
+
+CHECK_DEPARTURE, NAME_IMAGES, DEPART = "project.check", "project.name_images", "project.depart"
+"""Take a `Departure`. The first returns its obstacles, and the last the folders with old files."""
 
 MAX_ITEMS = 1_000
 """How many volumes a question names, and how many containers a project has, at most."""
@@ -80,6 +84,39 @@ class Handover:
     waves: tuple[tuple[OldContainer, ...], ...]
 
 
+@frozen(kw_only=True)
+class UnnamedSlot:
+    """A slot with unnamed volumes, and the container of Compose that gets them."""
+
+    service: str
+    """The service's name in the file."""
+    number: int
+    image: str
+    given: Mapping[str, str] = field(factory=dict, validator=max_len(MAX_ITEMS))
+    """The volumes that a deploy has named, by their paths."""
+    service_id: str = ""
+    """This and the following are in the labels of the other volumes."""
+    slot: int = 1
+    renewal: str = ""
+
+
+@frozen(kw_only=True)
+class Departure:
+    """The images and data of a stack that returns to Compose."""
+
+    project: str
+    directory: str
+    mark: str
+    """Differs from the marks of the stack's earlier departures."""
+    services: tuple[str, ...] = field(default=(), validator=max_len(MAX_ITEMS))
+    images: tuple[NeededImage, ...] = field(default=(), validator=max_len(MAX_ITEMS))
+    volumes: tuple[str, ...] = field(default=(), validator=max_len(MAX_ITEMS))
+    """The volumes that keep their names."""
+    folders: Mapping[str, str] = field(factory=dict, validator=max_len(MAX_ITEMS))
+    """The absolute path of each folder of the project, by the volume that stands for it."""
+    unnamed: tuple[UnnamedSlot, ...] = field(default=(), validator=max_len(MAX_ITEMS))
+
+
 def _check_stack(view: View, call: NodeCall) -> None:
     name, peer = codec.structure(call.body, Handover).project, call.peer
     check_stacks([Touched("stack", name, name)], peer.name, peer.access, view)
@@ -89,8 +126,12 @@ _TAKING = NodeMethod(
     need=Need(AccessRole.DEPLOY, "taking over containers of Compose"), check_client=_check_stack
 )
 
+_GIVING = NodeMethod(need=Need(AccessRole.ADMIN, "returning a stack to Compose"))
+
 # Everybody may look for a project, and those who may deploy its stack may take it over.
+# A return writes to paths of the host, and names images for all its users.
 METHODS = {
     LOOK: NodeMethod(need=Need(AccessRole.VIEW)),
     **dict.fromkeys((HALT, RESUME, REMOVE), _TAKING),
+    **dict.fromkeys((CHECK_DEPARTURE, NAME_IMAGES, DEPART), _GIVING),
 }

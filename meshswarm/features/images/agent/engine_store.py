@@ -137,6 +137,16 @@ class EngineStore:
         await self._changes.run(self._tag, digest, image_id, alias)
         return alias
 
+    async def give_away(self, reference: str, name: str) -> None:
+        """Give an image a name that belongs to the host's users, so that we never remove it."""
+        await self._changes.run(self._give_away, reference, familiar(name))
+
+    def _give_away(self, reference: str, name: str) -> None:
+        for record in self._folder.glob("?" * 64):
+            if name in (noted := self._noted(f"sha256:{record.name}")):
+                record.write_text("".join(f"{other}\n" for other in noted if other != name))
+        self._engine.tag(reference, name)
+
     def _tag(self, digest: str, image_id: str, name: str) -> None:
         self._note(digest, name)
         self._engine.tag(image_id, name)

@@ -151,6 +151,7 @@ class ImageService:
         self.blob_folder = self._cache.files.folder
         """The folder of the whole blobs. Each file's name is its SHA-256."""
         self._store = EngineStore(engine, self._cache, space, folder / "names", identity.cluster_id)
+        self.give_away = self._store.give_away
         self._transfers = Transfers(self._cache, self._store, cluster, space, self._node)
         self.pulled = PulledImages(engine, cluster, folder / "pulled")
         self.upkeep = Upkeep(

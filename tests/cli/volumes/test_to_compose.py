@@ -1,0 +1,147 @@
+"""`down --to-compose` refuses while the stack runs, and forgets the data only at its end."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.errors import Unavailable
+from meshswarm.features.compose_projects.messages import (
+    CHECK_DEPARTURE,
+    DEPART,
+    NAME_IMAGES,
+    Departure,
+)
+from meshswarm.features.host_paths.agent import look_at
+from meshswarm.formats import codec
+from meshswarm.mesh.requests import Reply
+from meshswarm.model.host_data import LOOK_METHOD, Content, PathLook
+from meshswarm.store.lookups.volumes import places_of
+from tests.cli.volumes.standby_cluster import DB, PLAIN, STANDBY, Cluster
+
+RETURN, USAGE, INVALID, CONFLICT = "down --to-compose -p t", 2, 3, 6
+
+
+class Leaving(Cluster):
+    """The node `here` has the project's folder. `calls` has the work that nodes have done."""
+
+    def __init__(self, folder, capsys):
+        super().__init__(folder, capsys)
+        self.here, self.obstacles, self.calls, self.fails = "n1", [], [], False
+
+    async def reach(self, node_id):
+        agent, name = await super().reach(node_id), node_id[2:]
+        usual = agent.call
+
+        async def call(method, body, *, timeout_s):
+            if method == LOOK_METHOD:
+                here, nothing = look_at(self.folder), PathLook(content=Content.NOTHING)
+                return Reply(
+                    [codec.unstructure(here if name == self.here else nothing)] * len(body)
+                )
+            if method == CHECK_DEPARTURE:
+                return Reply(self.obstacles)
+            if method not in (NAME_IMAGES, DEPART):
+                return await usual(method, body, timeout_s=timeout_s)
+            if self.fails and method == DEPART:
+                raise Unavailable("the connection was lost")
+            self.departure = codec.structure(body, Departure)
+            grouped = any(row.volumes for row in self.view.volume_sets.values())
+            self.calls.append((method, name, "t" in self.view.stacks, grouped))
+            return Reply([])
+
+        agent.call = call
+        return agent
+
+    def start(self, **services):
+        assert 0 == self.deploy(**services), self.err
+        self.settle()
+
+    def held(self):
+        return {name for row in self.view.held_volumes.values() for name in places_of(row)}
+
+
+@pytest.fixture
+def cluster(tmp_path, capsys, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return Leaving(tmp_path, capsys)
+
+
+def test_the_data_is_gathered_released_and_forgotten(cluster):
+    (cluster.folder / "own").mkdir()
+    cluster.start(db=f"image: 'db:1', volumes: ['data:/data', /rows, './own:/own'], {STANDBY}")
+    cluster.here = "n2"
+    assert (INVALID, True) == (cluster.run(RETURN), "t" in cluster.view.stacks)
+    assert "t_data moves from n1 to n2" in cluster.err
+    assert 0 == cluster.run(f"{RETURN} --yes"), cluster.err
+    assert [(NAME_IMAGES, "n2", True, True), (DEPART, "n2", False, False)] == cluster.calls
+    departure = cluster.departure
+    assert ("t_data",) == departure.volumes
+    assert [str(cluster.folder / "own")] == list(departure.folders.values())
+    assert [{"/rows": "t_db_rows_1"}] == [slot.given for slot in departure.unnamed]
+    assert set() == cluster.held()
+    assert (0, 2) == (cluster.run(f"{RETURN} --yes"), len(cluster.calls))
+
+
+def test_an_interrupted_return_is_finished_by_the_same_command(cluster):
+    cluster.start(db=DB)
+    cluster.fails = True
+    assert 0 != cluster.run(f"{RETURN} --yes")
+    assert ({"t_data"}, True) == (cluster.held(), "repeat `meshswarm down --to" in cluster.err)
+    cluster.fails = False
+    assert 0 == cluster.run(f"{RETURN} --yes"), cluster.err
+    assert (set(), ("t_data",)) == (cluster.held(), cluster.departure.volumes)
+
+
+def assert_refused(cluster, cause):
+    before = len(cluster.proposed)
+    assert CONFLICT == cluster.run(f"{RETURN} --yes"), cluster.err
+    assert (before, [], True) == (len(cluster.proposed), cluster.calls, cause in cluster.err)
+
+
+def test_an_obstacle_of_the_node_refuses_it(cluster):
+    cluster.start(db=DB)
+    cluster.obstacles = ["the data of t_data needs 2 GiB"]
+    assert_refused(cluster, "needs 2 GiB")
+
+
+def test_a_copied_folder_needs_the_project_on_a_node_and_the_deployed_file(cluster):
+    (cluster.folder / "own").mkdir()
+    cluster.start(db="image: 'db:1', volumes: ['./own:/own']")
+    cluster.here = ""
+    assert_refused(cluster, "in the project's folder on the node")
+    (cluster.folder / "compose.yml").write_text("services: {db: {image: 'db:1'}}")
+    assert_refused(cluster, "name the deployed file")
+
+
+def test_data_that_cannot_move_refuses_it(cluster):
+    cluster.start(db=PLAIN, web="image: 'web:1'")
+    held = evolve(cluster.view.held_volumes["t_db.1"], service="t_web", names=(), node_id="idn3")
+    held = evolve(held, unnamed_of=cluster.view.service_ids["t_web"])
+    rows = cluster.view.held_volumes.set(held.key, held)
+    cluster.view = evolve(cluster.view, held_volumes=rows)
+    cluster.down = {"n3"}
+    assert_refused(cluster, "meshswarm volume forget t_web.1 --node n3 --force")
+
+
+def test_a_volume_of_another_stack_refuses_it(cluster):
+    cluster.start(db=PLAIN)
+    other = cluster.folder / "other.yml"
+    other.write_text(f"services: {{db: {{{PLAIN}}}}}\nvolumes: {{data: {{name: t_data}}}}")
+    assert 0 == cluster.run(f"deploy -f {other} -p u --resolve-image never"), cluster.err
+    assert_refused(cluster, "u_db mounts t_data too")
+
+
+@pytest.mark.parametrize("more", ["-v", "db"])
+def test_it_takes_the_whole_stack_and_deletes_no_volumes(cluster, more):
+    assert USAGE == cluster.run(f"{RETURN} {more}")
+
+
+def test_a_plain_down_names_the_option_that_keeps_unnamed_data(cluster):
+    db = f"image: 'db:1', volumes: [/rows], {STANDBY}"
+    cluster.start(db=db)
+    option = "meshswarm up -d --reuse-volume t_db_rows_1"
+    assert (0, True) == (cluster.run("down -p t"), option in cluster.err)
+    assert (0, True) == (cluster.deploy("up -d", db=db), option in cluster.err)
+    assert 0 == cluster.deploy("up -d --reuse-volume t_db_rows_1", db=db), cluster.err
+    assert (0, True) == (cluster.deploy("up -dV", db=db), option in cluster.err)
+    cluster.settle()
+    assert {"t_db_rows_1", "t_db_rows.v2_1", "t_db_rows.v3_1"} == cluster.held()
