@@ -4,15 +4,19 @@ import json
 import os
 import subprocess
 import sysconfig
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from meshswarm.agent.runtimes.docker.containers.spec import VOLUME_LABEL, slot_labels
+from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
 from meshswarm.agent.volumes import folders, host_folders
 from meshswarm.errors import Conflict
 from meshswarm.features.compose_projects import giving
 from meshswarm.features.compose_projects.messages import Departure, UnnamedSlot
+from meshswarm.features.images.agent.blob_cache import BlobCache
+from meshswarm.features.images.agent.engine_store import EngineStore
 from meshswarm.model.given_names import RENEWAL
 from tests.support.docker_engine import IMAGE
 
@@ -118,6 +122,18 @@ def test_the_whole_folder_stays_in_place_and_loses_no_file(stack):
         x.name: x.read_text() for x in retained.iterdir()
     }
     assert all((stack.folder / name).exists() for name in ("file", "own/outdated"))
+
+
+async def test_the_cluster_never_removes_a_name_that_it_has_given_away(ground, tmp_path):
+    digest, name = f"sha256:{'1' * 64}", f"{ground.cluster}:latest"
+    with closing(ImageEngine("")) as engine:
+        store = EngineStore(engine, BlobCache(tmp_path), None, tmp_path / "names", ground.cluster)
+        store._tag(digest, IMAGE, name)
+        await store.give_away(IMAGE, ground.cluster)
+        await store.remove(digest, is_dry=False)
+        found = engine.inspect(name)
+        engine.untag(name)
+    assert found is not None
 
 
 def test_obstacles_are_found_before_anything_changes(stack, monkeypatch):

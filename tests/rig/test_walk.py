@@ -3,7 +3,6 @@ fail."""
 
 import json
 import re
-import sys
 
 import pytest
 from attrs import evolve
@@ -11,6 +10,7 @@ from attrs import evolve
 from tests.support.dev import eventually
 from tests.support.forked import Forked
 from tests.support.seeds import sampled
+from tools.walk.app import IMAGE
 from tools.walk.life import Life
 from tools.walk.sides import Side
 from tools.walk.steps import Step
@@ -154,54 +154,86 @@ def test_a_project_moves_in_again_after_down_and_its_second_start_is_reported(li
     eventually(lambda: "a second time" not in run("why", db).stdout)
 
 
-@pytest.mark.covered_by(
-    "tests/cli/volumes/test_to_compose.py::test_the_data_is_gathered_released_and_forgotten",
-    "tests/docker/test_to_compose.py::test_compose_finds_all_data",
-)
-def test_a_stack_returns_to_compose_with_its_images_and_data_and_moves_in_again(life):
-    db, web = map(PLAIN.names.get, ("db", "web"))
-    paths = ["/data/mark", "/unnamed/mark", "/own/mark"]
+def must(side, *words):
+    done = side.run(*words)
+    assert 0 == done.returncode, done.stderr
+    return done
+
+
+MARKED = {"db": ["/data/mark", "/unnamed/mark", "/own/mark"], "web": ["/modules/mark"]}
+
+
+def marks(side):
+    """Return the content of each file of `MARKED`, or `-` for a missing one."""
+    shell = ("sh", "-c", "for x; do cat $x 2>/dev/null || echo -; done", "sh")
+    found = (must(side, "exec", "-T", PLAIN.names[x], *shell, *MARKED[x]).stdout for x in MARKED)
+    return "".join(found).split()
+
+
+def deploy_with_all_kinds_of_data(life):
+    """Only the database has a standby. The first unnamed volume gets a name."""
+    db, web = map(PLAIN.names.get, MARKED)
     (life.folder / "own").mkdir()
-    (life.folder / "own" / "note").write_text("of the project\n")
-    services = {db: {"volumes": ["/unnamed", "./own:/own"]}}
-    services[web] = {"volumes": ["/modules"], "x-meshswarm": {"volumes": {"standby": False}}}
-    services[web]["x-meshswarm"]["placement"] = {"affinity": [db]}
+    (life.folder / "own" / "note").touch()
+    plain = {"volumes": {"standby": False}}
+    services = {
+        db: {"volumes": ["/unnamed", "./own:/own"]},
+        web: {"volumes": ["/modules"], "x-meshswarm": {**plain, "placement": {"affinity": [db]}}},
+        "apart": {"image": IMAGE, "volumes": ["uploads:/uploads"], "x-meshswarm": plain},
+    }
     override = {"services": services, "x-meshswarm": {"standby": "auto"}}
     (life.folder / "compose.override.yml").write_text(json.dumps(override))
-
-    def must(side, *words):
-        done = side.run(*words)
-        assert 0 == done.returncode, done.stderr
-        sys.stderr.write(f"{words}\n{done.stdout}{done.stderr}")
-        return done
-
-    def marks(side):
-        shell = "for x; do cat $x 2>/dev/null || echo -; done"
-        of_db = must(side, "exec", "-T", db, "sh", "-c", shell, "sh", *paths).stdout
-        return (
-            of_db + must(side, "exec", "-T", web, "sh", "-c", shell, "sh", "/modules/mark").stdout
-        ).split()
-
     must(life.ours, "up", "-d")
-    must(life.ours, "exec", "-T", db, "sh", "-c", f"echo a | tee {' '.join(paths)}")
-    must(life.ours, "exec", "-T", web, "sh", "-c", "echo a >/modules/mark")
+    for role, paths in MARKED.items():
+        must(
+            life.ours,
+            "exec",
+            "-T",
+            PLAIN.names[role],
+            "sh",
+            "-c",
+            f"echo a | tee {' '.join(paths)}",
+        )
+
+
+@pytest.mark.covered_by(
+    "tests/actions/standby/test_unnamed.py::test_down_and_up_renew_the_volume_and_retain_the_old_one",
+    "tests/docker/test_volumes.py::test_a_renewal_gets_new_volumes_and_its_rollback_the_old",
+)
+def test_unnamed_volumes_are_renewed_and_their_old_data_comes_back(life):
+    deploy_with_all_kinds_of_data(life)
     must(life.ours, "up", "-d", "-V")
     assert ["a", "-", "a", "-"] == marks(life.ours)
     must(life.ours, "rollback")
     assert ["a"] * 4 == marks(life.ours)
     must(life.ours, "down")
-    (option,) = re.findall(r"--reuse-volume\s+(\S+)", must(life.ours, "up", "-d").stderr)
+    (volume,) = re.findall(r"--reuse-volume\s+(\S+)", must(life.ours, "up", "-d").stderr)
     assert ["a", "-", "a", "-"] == marks(life.ours)
-    must(life.ours, "up", "-d", "--reuse-volume", option)
-    must(life.ours, "exec", "-T", web, "sh", "-c", "echo a >/modules/mark")
+    must(life.ours, "up", "-d", "--reuse-volume", volume)
+    assert ["a", "a", "a", "-"] == marks(life.ours)
 
-    host = must(life.ours, "down", "--to-compose", "--yes").stderr.split()[-1]
+
+@pytest.mark.covered_by(
+    "tests/cli/volumes/test_to_compose.py::test_the_data_is_gathered_released_and_forgotten",
+    "tests/docker/test_to_compose.py::test_compose_finds_all_data",
+)
+def test_a_stack_returns_to_compose_with_its_images_and_data_and_moves_in_again(life):
+    deploy_with_all_kinds_of_data(life)
+    web = PLAIN.names["web"]
+    (host,) = {container.host for container in life.ours.running()}
+    must(life.ours, "exec", "-T", "apart", "sh", "-c", "echo a >/uploads/mark")
+    must(life.ours, "volume", "move", "uploads", "--to", "c" if host == "b" else "b")
+    life.ours.engines[0].docker(
+        "rmi", "--force", f"{life.project.name}-{web}"
+    )  # it was built there
+    assert host == must(life.ours, "down", "--to-compose", "--yes").stderr.split()[-1]
     for words in ("down --to-compose", "prune --volumes --all --yes", "down -v --yes"):
         must(life.ours, *words.split())
     old = Side(life.world.rig, [life.world.hosts.engines[host]], life.folder, life.project)
     try:
         must(old, "up", "-d", "--no-build", "--pull=never")
         assert ["a"] * 4 == marks(old)
+        assert "a\n" == must(old, "exec", "-T", "apart", "cat", "/uploads/mark").stdout
         must(life.ours, "up", "-d", "--yes")
         assert ["a"] * 4 == marks(life.ours)
     finally:

@@ -58,6 +58,8 @@ async def volumes_to_delete(client: Client, view: View, stack: str, tell: Tell) 
                 tell(info(f"{staged[item.id].backup} stays open until its command ends"))
             elif (item.is_own or is_adopted) and item.is_local and is_private:
                 found.append((node, item))
+            elif item.project and not (item.is_own or is_adopted):
+                tell(info(f"{item.id} on {node.name} stays: it belongs to Docker Compose"))
             else:
                 tell(
                     info(f"{item.id} on {node.name} stays: it is external, shared, or has a driver")

@@ -1,7 +1,7 @@
 """`meshswarm up|build|pull`: deploy a project or some of its services, and get their images."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import nullcontext
 from typing import Annotated, Literal
 
@@ -90,7 +90,7 @@ Reuse = Annotated[
     typer.Option(
         "--reuse-volume",
         metavar="VOLUME",
-        help="Return to a protected unnamed volume that `down` or -V has left.",
+        help="Replace the tasks, and return to a protected unnamed volume that `down` or -V left.",
     ),
 ]
 Scale = Annotated[
@@ -152,14 +152,12 @@ def up(
     Example: `meshswarm up -d`, `meshswarm up -d --build web`
     """
     options, rebuild = options_of(ctx, output), rebuild_of(build, build_on)
-    if services and (remove_orphans or replace):
-        raise typer.BadParameter("--remove-orphans and --replace need the whole project")
+    _refuse_part(services, removes=remove_orphans or replace, reuses=bool(reuse))
     with refusals_reported(options, is_deploy=not dry_run):
         project = find_project(None, files, name, profiles, env_files)
         loaded, only = _load(options, project, services or (), with_needed=not no_deps)
         loaded = scaled(loaded, [split_count(x, "SERVICE=N", "--scale") for x in scale or ()])
-    named = _named(loaded.spec, services or ())
-    loaded = evolve(loaded, renewed=named if renew else frozenset(), reused=frozenset(reuse or ()))
+    loaded = _with_volumes(loaded, _named(loaded.spec, services) if renew else (), reuse or ())
     choices = Choices(
         project=project,
         only=only,
@@ -169,7 +167,7 @@ def up(
         rebuild=rebuild,
         build_on=build_on,
         resolve=Resolve(pull.replace("missing", "changed")) if pull else resolve,
-        recreated=named if recreate else (),
+        recreated=_named(loaded.spec, services) if recreate or reuse else (),
         with_logins=with_logins,
         message=message,
         rollback_on_failure=rollback_on_failure,
@@ -184,9 +182,20 @@ def up(
     return None if detach or no_wait else _follow(options, part_of(loaded.spec, only), no_prefix)
 
 
-def _named(stack: StackSpec, names: Sequence[str]) -> frozenset[str]:
+def _refuse_part(services: Sequence[str] | None, *, removes: bool, reuses: bool) -> None:
+    if services and removes:
+        raise typer.BadParameter("--remove-orphans and --replace need the whole project")
+    if services and reuses:  # the services around the volume must see its data too
+        raise typer.BadParameter("--reuse-volume needs the whole project")
+
+
+def _with_volumes(loaded: Loaded, renewed: Iterable[str], reused: Iterable[str]) -> Loaded:
+    return evolve(loaded, renewed=frozenset(renewed), reused=frozenset(reused))
+
+
+def _named(stack: StackSpec, names: Sequence[str] | None) -> frozenset[str]:
     """Return the full names of these services, or of all, without jobs."""
-    chosen = part_of(stack, selected(stack, names, with_needed=False))
+    chosen = part_of(stack, selected(stack, names or (), with_needed=False))
     return frozenset(spec.name for spec in chosen.services)
 
 

@@ -137,11 +137,15 @@ def test_it_takes_the_whole_stack_and_deletes_no_volumes(cluster, more):
 
 def test_a_plain_down_names_the_option_that_keeps_unnamed_data(cluster):
     db = f"image: 'db:1', volumes: [/rows], {STANDBY}"
+    web = "image: 'web:1'"
     cluster.start(db=db)
     option = "meshswarm up -d --reuse-volume t_db_rows_1"
     assert (0, True) == (cluster.run("down -p t"), option in cluster.err)
-    assert (0, True) == (cluster.deploy("up -d", db=db), option in cluster.err)
-    assert 0 == cluster.deploy("up -d --reuse-volume t_db_rows_1", db=db), cluster.err
+    assert (0, True) == (cluster.deploy("up -d", db=db, web=web), option in cluster.err)
+    assert USAGE == cluster.deploy("up -d web --reuse-volume t_db_rows_1", db=db, web=web)
+    cluster.started.clear()
+    assert 0 == cluster.deploy("up -d --reuse-volume t_db_rows_1", db=db, web=web), cluster.err
+    assert {"t_db", "t_web"} == {service for service, _, _ in cluster.started}
     assert (0, True) == (cluster.deploy("up -dV", db=db), option in cluster.err)
     cluster.settle()
     assert {"t_db_rows_1", "t_db_rows.v2_1", "t_db_rows.v3_1"} == cluster.held()
