@@ -7,8 +7,8 @@ import pytest
 
 from meshswarm.model.volume_group import Copying
 from meshswarm.store.lookups.archives import why_not_archived
-from tests.rig.test_postgres import Site
 from tests.support.dev import eventually
+from tests.support.postgres_site import Site
 from tests.support.restic_keys import create_cheap_repository
 from tests.support.shop_hosts import view
 from tools.rig import postgres
