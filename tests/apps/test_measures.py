@@ -103,13 +103,18 @@ def test_a_user_adds_only_the_route_and_no_line_for_the_data(app):
 def test_the_mirror_has_each_image_that_an_app_runs(app):
     assert "x-meshswarm" not in app.text_of(VENDOR_FILE)
     assert "image" not in app.text_of(ADDED_FILE)
-    for image in (app.image, app.next_image, app.bad_image):
-        services = yaml.safe_load(app.vendor_file(image))["services"].values()
-        assert (
-            {image}
-            <= {service["image"] for service in services}
-            <= {*images.PLANS, mirror.POSTGRES}
-        )
+    versions = {app.version, app.next_version, app.bad_version}
+    own = {"python:3.15"} if app.is_built else versions
+    assert own <= app.images() <= {*images.PLANS, mirror.POSTGRES}
+
+
+def test_a_version_of_the_shop_has_the_same_file_and_no_later_migration(tmp_path):
+    [shop] = (app for app in APPS if app.is_built)
+    order = [shop.version, shop.next_version, shop.bad_version]
+    for count in (1, 3, 2):
+        shop.write(tmp_path, order[count - 1])
+        assert order[:count] == sorted(file.stem for file in tmp_path.rglob("0*.py"))
+        assert shop.text_of(VENDOR_FILE) == (tmp_path / VENDOR_FILE).read_text()
 
 
 @pytest.mark.parametrize(
@@ -178,6 +183,21 @@ def test_a_planned_step_may_take_time_but_no_request():
     unsynced = evolve(step, writes=Writes(confirmed=9, unsynced=1, without_file=2))
     said = ["lost unsynced writes: 1", "lists uploads without their file: 2"]
     assert [f"restart: wp {text}" for text in said] == breaches([unsynced])
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, []),
+        ({"waited": 2}, ["kept requests waiting for a new replica: 2"]),
+        ({"back_s": 7}, ["paused for 7.0 s"]),
+        ({"back_s": 7, "waited": 2, "must_not_pause": False}, []),
+    ],
+)
+def test_a_release_of_replicas_must_not_pause(changes, expected):
+    step = Measure(step="release", app="shop", back_s=1, writes=Writes(confirmed=9))
+    step = evolve(step, **{"is_planned": True, "must_not_pause": True} | changes)
+    assert [f"release: shop {text}" for text in expected] == breaches([step])
 
 
 def test_an_upload_whose_row_has_survived_was_not_synced():

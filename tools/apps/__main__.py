@@ -2,7 +2,8 @@
 
 The exit code is 1 if an app stays down or loses a synced write after a fault of a host, or takes
 longer after a power cut than its verdict allows. It is also 1 if a request fails or a write is
-lost in a release, a restart or a drain. The other steps are only measured.
+lost in a release, a restart or a drain, or if an app with replicas pauses in a release. The other
+steps are only measured.
 """
 
 import argparse
@@ -38,7 +39,7 @@ def main(arguments: Sequence[str]) -> int:
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     if steps & {"backup", "restore"} and (obstacle := s3.install()):
         raise CannotRun(obstacle)
-    with bench.raised(given.log, given.patience) as made, ExitStack() as cleanup:
+    with bench.raised(apps, given.log, given.patience) as made, ExitStack() as cleanup:
         for server in made.site.servers.values() if given.small else ():
             server.limit_memory(SMALL_BYTES)
         made.say(f"all commands and their output go to {given.log}")

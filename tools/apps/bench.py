@@ -16,7 +16,7 @@ from attrs import evolve
 
 from tests.support.forked import run_forked
 from tools.apps import images, mailbox
-from tools.apps.catalog import VENDOR_FILE, App
+from tools.apps.catalog import App
 from tools.apps.clients import Client
 from tools.apps.mailbox import Mailbox
 from tools.apps.visitors import holds_within
@@ -66,12 +66,11 @@ class Bench:
         self._log.write(f"{entry}\n")
         return entry
 
-    def write_project(self, app: App, folder: Path, image: str) -> None:
-        """Write the vendor's file with this image into a folder, and the `.env` that it needs."""
-        folder.mkdir(parents=True, exist_ok=True)
-        (folder / VENDOR_FILE).write_text(app.vendor_file(image))
+    def write_project(self, app: App, folder: Path, version: str) -> None:
+        """Write this version of the app into a folder, and the `.env` that it needs."""
+        app.write(folder, version)
         mail = f"SMTP_HOST={self.mailbox.host}\nSMTP_PORT={self.mailbox.port}\n"
-        (folder / ".env").write_text(mail)
+        (folder / ".env").write_text(f"{mail}SECRET_KEY=example\nPOSTGRES_PASSWORD=example\n")
 
     def install(self, client: Client) -> None:
         """Set a new app up, and log in."""
@@ -88,6 +87,10 @@ class Bench:
             line = f"{folder.name}$ meshswarm {shlex.join(words)}: exit code {done.returncode}"
             self.log(f"{line}\n{done.stderr}{done.stdout}")
         return done
+
+    def up(self, app: App) -> Done:
+        """Deploy the app's folder. The laptop has no engine, so a node builds its sources."""
+        return self.try_("up", "-d", *(("--build-on", "auto") if app.is_built else ()), app=app)
 
     def run(self, *words: str, is_logged: bool = True) -> str:
         """Return the output of a command without which the run cannot go on."""
@@ -131,9 +134,9 @@ def side_by_side[T](apps: Sequence[App], work: Callable[[App], T]) -> dict[App, 
 
 
 @contextmanager
-def raised(log: Path, patience_s: float) -> Iterator[Bench]:
+def raised(apps: Sequence[App], log: Path, patience_s: float) -> Iterator[Bench]:
     """Yield booted servers with Docker, whose mirror has the apps' images."""
-    stock = images.stock()
+    stock = images.stock({image for app in apps for image in app.images()})
     chosen = {
         name: evolve(disks.with_docker(release), fits_in_memory=False)
         for name, release in kept.RELEASES.items()

@@ -5,6 +5,7 @@ import copy
 import itertools
 import re
 import threading
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import PurePosixPath
@@ -33,6 +34,8 @@ class Client(ABC):
     def __init__(self, browser: Browser) -> None:
         self._browser = browser
         self._login: dict[str, str] = {}
+        self.waited: set[str] = set()
+        """The visits that began before the replica that answered them, if the app tells."""
 
     def through(self, address: str) -> Self:
         """Return a client with the same login, which connects to this address."""
@@ -48,16 +51,14 @@ class Client(ABC):
             return False
         return True
 
-    @abstractmethod
-    def install(self) -> None:
+    def install(self) -> None:  # noqa: B027 - not every app has such steps
         """Take the new app through its first steps."""
 
     def is_installed(self) -> bool:
         """Return whether the app has come back after `install`."""
         return self.answers()
 
-    @abstractmethod
-    def log_in(self) -> None:
+    def log_in(self) -> None:  # noqa: B027 - not every app has a login
         """Get the key for all further requests, and create the place for the writes."""
 
     @abstractmethod
@@ -88,6 +89,17 @@ class Client(ABC):
 
     def _api(self, path: str, sent: object = None, headers: Mapping[str, str] = {}) -> Any:
         return self._browser.api(path, {**self._login, **headers}, sent)
+
+    def _upload(self, path: str, field: str, file: Item, **texts: str) -> Any:
+        """Submit a form that has the file under this field, and further fields with texts."""
+        parts = {f'name="{name}"': text for name, text in texts.items()}
+        parts[f'name="{field}"; filename="{file.name}.txt"'] = file.content.decode()
+        form = "".join(
+            f"--part\r\nContent-Disposition: form-data; {names}\r\n\r\n{text}\r\n"
+            for names, text in parts.items()
+        )
+        headers = {"Content-Type": "multipart/form-data; boundary=part"}
+        return self._api(path, f"{form}--part--\r\n".encode(), headers)
 
 
 def _pages(fetch: Callable[[int], list[Row]]) -> Iterator[Row]:
@@ -235,10 +247,7 @@ class Gitea(Client):
         issue = {"title": name, "body": text.content.decode()}
         number = self._api(f"{self._REPOSITORY}/issues", issue)["number"]
         yield text
-        part = f'Content-Disposition: form-data; name="attachment"; filename="{name}.txt"'
-        form = f"--part\r\n{part}\r\n\r\n{file.content.decode()}\r\n--part--\r\n".encode()
-        headers = {"Content-Type": "multipart/form-data; boundary=part"}
-        self._api(f"{self._REPOSITORY}/issues/{number}/assets", form, headers)
+        self._upload(f"{self._REPOSITORY}/issues/{number}/assets", "attachment", file)
         yield file
         # Gitea refuses one of two commits that overlap, which would count as a failed request.
         if name.endswith("0") and self._committing.acquire(blocking=False):
@@ -258,3 +267,22 @@ class Gitea(Client):
                 yield Item(Kind.FILE, name), f"/attachments/{file['uuid']}"
         for entry in self._api(f"{self._REPOSITORY}/git/trees/main")["tree"]:
             yield Item(Kind.COMMIT, entry["path"]), f"{self._REPOSITORY}/raw/{entry['path']}"
+
+
+class Shop(Client):
+    """Places an order with an upload. The worker then sends a mail with that upload."""
+
+    sends_mail = True
+
+    def write(self, name: str) -> Iterator[Item]:
+        """Send one request."""
+        file, text, began_s = Item(Kind.FILE, name), Item(Kind.TEXT, name), time.monotonic()
+        answer = self._upload("/order", "file", file, ref=name, note=text.content.decode())
+        if answer["uptime_s"] < time.monotonic() - began_s:
+            self.waited.add(name)
+        yield from (file, text)
+
+    def _listed(self) -> Iterator[tuple[Item, bytes | str]]:
+        for order in self._api("/orders")["orders"]:
+            yield Item(Kind.TEXT, order["ref"]), order["note"].encode()
+            yield Item(Kind.FILE, order["ref"]), f"/uploads/{order['id']}"

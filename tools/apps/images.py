@@ -7,13 +7,19 @@ its mirrors drop a package when it is updated; the suite fixes their major versi
 
 import gzip
 import hashlib
+import io
+import platform
 import shutil
-from collections.abc import Sequence
+import sys
+import tarfile
+from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from attrs import evolve, frozen
 
+from meshswarm.actions.hosts import bundles
+from tools.apps.catalog import PROJECTS
 from tools.rig import debian
 from tools.rig.debian import call
 from tools.rig.image import Image
@@ -21,6 +27,11 @@ from tools.rig.servers import disks, mirror
 
 RECIPES = Path(__file__).with_name("layers")
 SUITE = "trixie"
+
+INTERPRETER = "interpreter"
+"""The layer with the Python that hosts get, and with the wheels of `REQUIREMENTS`."""
+
+REQUIREMENTS = PROJECTS / "shop/app/requirements.txt"
 
 LEFT_OUT = ("./dev/*", "./var/lib/apt/lists/*", "./var/cache/apt/*", "./usr/share/doc/*")
 SLIM = "path-exclude=/usr/share/man/*\npath-exclude=/usr/share/locale/*\n"
@@ -41,7 +52,8 @@ exec chroot . env -i --chdir /mnt "PATH=$4" LANG=C.UTF-8 DEBIAN_FRONTEND=noninte
 class Plan:
     """The layers of an image above Debian, and its settings.
 
-    A layer is a folder of `layers/`, or `PROGRAM==VERSION` for a static program of conda-forge.
+    A layer is a folder of `layers/`, `INTERPRETER`, or `PROGRAM==VERSION` for a static program of
+    conda-forge.
     """
 
     layers: tuple[str, ...]
@@ -80,6 +92,12 @@ _REDMINE = _plan(
 _GITEA = _plan(
     "gitea", "gitea web", 3000, "/data", GITEA_CUSTOM="/data/gitea", GITEA_WORK_DIR="/data/gitea"
 )
+_REDIS = _plan("redis", "redis-server", 6379, "/data")
+_PYTHON = Image(
+    layer=b"",
+    variables={"PATH": debian.PATH, "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": "/wheels"},
+    command=("python",),
+)
 
 PLANS = {
     "wordpress:6": _WORDPRESS,
@@ -89,38 +107,44 @@ PLANS = {
     "redmine:6": _REDMINE,
     "redmine:6-next": _REDMINE.rebuilt(),
     "redmine:6-bad": _REDMINE.plus("redmine-bad"),
-    "redis:8": _plan("redis", "redis-server", 6379, "/data"),
+    "redis:8": _REDIS,
+    "redis:7": _REDIS,  # Debian has one version
+    "python:3.15": Plan(layers=("python", INTERPRETER), settings=_PYTHON),
     "gitea/gitea:1.25.4": _GITEA.plus("gitea==1.25.4"),
     "gitea/gitea:1.25.5": _GITEA.plus("gitea==1.25.5"),
     "gitea/gitea:1.25.5-bad": _GITEA.plus("gitea==1.25.5").plus("gitea-bad"),
 }
 
 
-def stock() -> Path:
+def stock(names: Collection[str] = PLANS.keys()) -> Path:
     """Return a folder for the rig's mirror, which has these images beside its usual ones."""
+    plans = {name: plan for name, plan in PLANS.items() if name in names}
     debian.require(disks.TOOLS)
     usual = mirror.stock()
     with ThreadPoolExecutor(2) as threads:
-        built = threads.map(_layers, (plan.layers for plan in PLANS.values()))
-        layers = dict(zip(PLANS, built, strict=True))
+        built = threads.map(_layers, (plan.layers for plan in plans.values()))
+        layers = dict(zip(plans, built, strict=True))
 
     def build(folder: Path) -> None:
         call("cp", "--archive", f"{usual}/.", folder)
         with mirror.filling(folder) as url:
-            for name, plan in PLANS.items():
+            for name, plan in plans.items():
                 packed = [(layer / "layer.tar.gz").read_bytes() for layer in layers[name]]
                 digests = [(layer / "digest").read_text() for layer in layers[name]]
                 mirror.push(url, name, plan.settings.configuration(digests), packed)
 
     folders = (usual, *(folder for some in layers.values() for folder in some))
-    return disks.cached("apps-mirror", (repr(PLANS), *map(debian.stamp_of, folders)), build)
+    return disks.cached("apps-mirror", (repr(plans), *map(debian.stamp_of, folders)), build)
 
 
 def _layers(names: Sequence[str]) -> list[Path]:
     """Return the folders of Debian and of these layers, the lowest first."""
     folders = [_debian()]
     for name in names:
-        folders.append(_from_conda(name) if "==" in name else _from_recipe(name, folders))
+        if name == INTERPRETER:
+            folders.append(_interpreter())
+        else:
+            folders.append(_from_conda(name) if "==" in name else _from_recipe(name, folders))
     return folders
 
 
@@ -166,6 +190,24 @@ def _from_conda(package: str) -> Path:
         _pack(folder)
 
     return disks.cached(f"apps-{program}-program", (package,), build)
+
+
+def _interpreter() -> Path:
+    bundle = bundles.pinned()["python", platform.machine()]
+
+    def build(folder: Path) -> None:
+        root = folder / "files"
+        with tarfile.open(fileobj=io.BytesIO(bundles.archive_of(bundle, None))) as archive:
+            archive.extractall(root / "usr/local")
+        wanted = ("pip", "--requirement", REQUIREMENTS)
+        call(sys.executable, "-m", "pip", "download", "--dest", root / "wheels", *wanted)
+        (wheel,) = (root / "wheels").glob("pip-*.whl")
+        pip = root / "usr/local/bin/pip"
+        pip.write_text(f'#!/bin/sh\nexec python /wheels/{wheel.name}/pip "$@"\n')
+        pip.chmod(0o755)
+        _pack(folder)
+
+    return disks.cached("apps-interpreter", (bundle.folder, REQUIREMENTS.read_text()), build)
 
 
 def _pack(folder: Path, *left_out: str) -> None:

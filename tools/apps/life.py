@@ -55,8 +55,8 @@ class Life:
     def __init__(self, bench: Bench, apps: Sequence[App], cleanup: ExitStack) -> None:
         self._bench, self._apps, self._cleanup = bench, apps, cleanup
         self._observer = Observer(bench, apps)
-        self._images = {app: app.image for app in apps}
-        """The last good image that each app has run."""
+        self._versions = {app: app.version for app in apps}
+        """The last good version that each app has run."""
         self._backup: _Backup | None = None
 
     def live(self, chosen: Collection[str], runs: int) -> list[Measure]:
@@ -65,9 +65,9 @@ class Life:
             "deploy": self._deploy,
             "cuts": lambda: self._cut_each([CUTS[x] for x in CUTS if x in chosen], runs),
             **{name: partial(self._strike, name) for name in BLOWS},
-            "release": lambda: self._release("release", lambda app: app.next_image),
+            "release": lambda: self._release("release", lambda app: app.next_version),
             "restart": self._restart,
-            "bad-release": lambda: self._release("bad release", lambda app: app.bad_image),
+            "bad-release": lambda: self._release("bad release", lambda app: app.bad_version),
             "drain": self._drain_each,
             "backup": self._back_up,
             "restore": self._restore,
@@ -123,8 +123,8 @@ class Life:
         began_s = time.monotonic()
 
         def start(app: App) -> tuple[Outcome, float | None]:
-            self._write_project(app, app.image)
-            outcome = Outcome.of(bench.try_("up", "-d", app=app))
+            self._write_project(app, app.version)
+            outcome = Outcome.of(bench.up(app))
             answers = holds_within(3 * bench.patience_s, observer.visitors[app].client.answers)
             return outcome, time.monotonic() - began_s if answers else None
 
@@ -151,39 +151,48 @@ class Life:
 
         observer.watch(Event(title="deploy", happen=settle), amend)
 
-    def _write_project(self, app: App, image: str) -> None:
+    def _write_project(self, app: App, version: str) -> None:
         folder = self._bench.site.home / app.name
-        self._bench.write_project(app, folder, image)
+        self._bench.write_project(app, folder, version)
         (folder / ADDED_FILE).write_text(app.text_of(ADDED_FILE))
 
-    def _release(self, title: str, image_of: Callable[[App], str]) -> None:
+    def _release(self, title: str, version_of: Callable[[App], str]) -> None:
         bench, apps = self._bench, self._observer.living
         for app in apps:
-            self._write_project(app, image_of(app))
+            self._write_project(app, version_of(app))
 
         def foresee(app: App) -> Promise:
             folder = str(bench.site.home / app.name)
             return claims.promise(bench.rows("simulate", "--deploy", folder), app.name)
 
         def release(app: App) -> Outcome:
-            outcome = Outcome.of(bench.try_("up", "-d", app=app))
-            in_use = {row["image"] for row in bench.rows("service", "ls", is_logged=False)}
-            is_live, is_bad = image_of(app) in in_use, image_of(app) == app.bad_image
+            outcome = Outcome.of(bench.up(app))
+            is_live, is_bad = self._runs(app, version_of(app)), version_of(app) == app.bad_version
             if is_live and not is_bad:
-                self._images[app] = image_of(app)
-            self._write_project(app, self._images[app])
+                self._versions[app] = version_of(app)
+            self._write_project(app, self._versions[app])
             if is_live == is_bad:
                 note = "the bad version stayed" if is_bad else "the good version did not stay"
                 return evolve(outcome, notes=(note, *outcome.notes), is_suspect=is_bad)
             return outcome
 
+        def amend(app: App, measure: Measure) -> Measure:
+            return evolve(measure, must_not_pause=measure.is_planned and app.never_pauses)
+
+        pulled = [app for app in apps if not app.is_built]  # `simulate` builds nothing
         event = Event(
             title=title,
-            foresee=lambda: side_by_side(apps, foresee),
+            foresee=lambda: side_by_side(pulled, foresee),
             happen=lambda: side_by_side(apps, release),
-            is_planned=all(image_of(app) != app.bad_image for app in apps),
+            is_planned=all(version_of(app) != app.bad_version for app in apps),
         )
-        self._observer.watch(event)
+        self._observer.watch(event, amend)
+
+    def _runs(self, app: App, version: str) -> bool:
+        if app.is_built:
+            return self._observer.visitors[app].client.answers(f"/releases/{version}")
+        rows = self._bench.rows("service", "ls", is_logged=False)
+        return any(row["image"] == version for row in rows)
 
     def _restart(self) -> None:
         """Restart all services of each app, also its database."""

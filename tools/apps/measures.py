@@ -13,6 +13,9 @@ SHARED_CORES = 1.5
 server has the machine's cores, and after a cut two servers share them. The machine's speed also
 changes between the two measurements."""
 
+PAUSE_S = 5.0
+"""A longer time without a successful visit is a pause, whatever has caused it."""
+
 
 @frozen(kw_only=True)
 class Promise:
@@ -52,7 +55,7 @@ class Writes:
     without_file: int = 0
     """Uploads that the app newly lists without their file."""
     mails_lost: int | None = None
-    """Issues of this step whose mail never came; None for an app without a worker."""
+    """Texts of this step whose mail never came; None for an app without a worker."""
 
 
 @frozen(kw_only=True)
@@ -68,6 +71,8 @@ class Measure:
     """The services that ran on the host that was cut or drained."""
     failed: Mapping[str, int] | None = None
     """Failed requests by cause; None if no visitor came."""
+    waited: int = 0
+    """Requests that began before the replica that answered them. That shows even a short pause."""
     writes: Writes | None = None
     """None if the data was not checked, or could not be read."""
     promised: Promise | None = None
@@ -79,6 +84,8 @@ class Measure:
     """Whether the step can break the promise about a lost host."""
     is_planned: bool = False
     """Whether the step must cost no request and no write."""
+    must_not_pause: bool = False
+    """Whether such a step must not even keep requests waiting."""
 
 
 def breaches(measures: Sequence[Measure]) -> list[str]:
@@ -105,6 +112,10 @@ def _of_requests(measure: Measure) -> Iterator[str]:
         yield "did not return by itself"
     if measure.failed:
         yield f"failed requests: {sum(measure.failed.values())}"
+    if measure.must_not_pause and measure.waited:
+        yield f"kept requests waiting for a new replica: {measure.waited}"
+    if measure.must_not_pause and (measure.back_s or 0) > PAUSE_S:
+        yield f"paused for {measure.back_s:.1f} s"
     if measure.writes and measure.writes.unsynced:
         yield f"lost unsynced writes: {measure.writes.unsynced}"
     if measure.writes and measure.writes.without_file:

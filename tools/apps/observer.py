@@ -158,7 +158,10 @@ class Observer:
                 times = f"{visit.began_s - began_s:.1f} s to {visit.ended_s - began_s:.1f} s"
                 self._bench.log(f"{app.name}: {visit.name} failed with {visit.failure}, {times}")
         back_s = outage_s(visits) if works else None
-        return Measure(step=event.title, app=app.name, back_s=back_s, failed=failures(visits))
+        waited = sum(visit.name in visitors.client.waited for visit in visits)
+        return Measure(
+            step=event.title, app=app.name, back_s=back_s, failed=failures(visits), waited=waited
+        )
 
     def _revive(self, app: App, outcome: Outcome) -> str:
         visitors, since_s = self.visitors[app], time.monotonic()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tools.apps.bench import COMMAND_S, Bench, side_by_side
 from tools.apps.browser import Browser
-from tools.apps.catalog import App
+from tools.apps.catalog import ADDED_FILE, App
 from tools.apps.clients import Client
 from tools.apps.ledger import since_last_failure
 from tools.apps.measures import OWN_START, Measure
@@ -23,12 +23,16 @@ SERVER = "a"
 def measure(bench: Bench, apps: Sequence[App]) -> list[Measure]:
     """Return the first start of each app, and its start after a crash. Leave the server empty.
 
-    The images are pulled beforehand. All apps start at the same time, as after a power cut.
+    The images are pulled or built beforehand. All apps start at once, as after a power cut.
     """
     bench.say("start the apps under Compose")
     for app in apps:
-        bench.write_project(app, _folder(bench, app), app.image)
-    side_by_side(apps, lambda app: _compose(bench, app, "pull", "--quiet"))
+        bench.write_project(app, _folder(bench, app), app.version)
+        if app.plain_override:
+            (_folder(bench, app) / ADDED_FILE).write_text(app.plain_override)
+    side_by_side(apps, lambda app: _compose(bench, app, "pull", "--quiet", "--ignore-buildable"))
+    for app in (app for app in apps if app.is_built):
+        _compose(bench, app, "build", "web")  # its other services have the same image
     visitors = {app: Visitors(_client(bench, app), bench.mailbox) for app in apps}
     first = side_by_side(apps, lambda app: _first_start(bench, app, visitors[app]))
     for words in (("kill",), ("rm", "--force")):
@@ -89,7 +93,7 @@ def _compose(bench: Bench, app: App, *words: str) -> str:
     done = subprocess.run(
         [COMPOSE, *words],
         cwd=_folder(bench, app),
-        env=bench.site.variables | {"DOCKER_HOST": engine},
+        env=bench.site.variables | {"DOCKER_HOST": engine, "DOCKER_BUILDKIT": "0"},  # no buildx
         input="",
         capture_output=True,
         text=True,

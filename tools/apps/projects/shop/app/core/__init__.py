@@ -1,0 +1,1 @@
+"""Orders, each with an upload and a mail."""

@@ -1,0 +1,1 @@
+"""Each migration is one release. The bench leaves out those of later releases."""

@@ -1,0 +1,1 @@
+"""The settings of the shop, and its entry point for gunicorn."""
