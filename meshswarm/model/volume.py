@@ -96,6 +96,14 @@ class Mount:
         return self.source is not None and (self.external or is_plain)
 
 
+def options_in_effect(driver: str | None, options: Mapping[str, str]) -> Mapping[str, str]:
+    """Return a volume's options; none if the local driver would mount nothing with them.
+
+    Files that offer a choice of storage set `type`, `o` and `device` to variables that are empty.
+    """
+    return {} if driver in (None, "", "local") and not any(options.values()) else options
+
+
 class LostNode(Enum):
     """The rule for a slot whose data is on a node that is down."""
 

@@ -9,6 +9,7 @@ from meshswarm.agent.runtimes.docker import background
 from meshswarm.agent.runtimes.docker import runtime as docker
 from meshswarm.agent.runtimes.docker.volumes.task_volumes import differences_of
 from meshswarm.agent.runtimes.interface import RuntimeFailure
+from meshswarm.agent.volumes.folders import is_plain
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.given_names import RENEWAL, unnamed
 from meshswarm.model.task import DesiredState, Reason, TaskState
@@ -97,6 +98,19 @@ async def test_a_renewal_gets_new_volumes_and_its_rollback_the_old(ground: Docke
         runtime.board.places = dict
         await runtime.remove(task_id)
         await ground.until(lambda: [] == ground.volumes())
+
+
+@pytest.mark.docker
+def test_empty_options_leave_the_data_in_the_engines_folder(ground: DockerGround) -> None:
+    options = dict.fromkeys(("type", "o", "device"), "")
+    volume = ground.client.volumes.create(f"test_{ground.cluster}", driver_opts=options)
+    try:
+        mounts = [f"{volume.name}:/data"]
+        ground.client.containers.run(IMAGE, ["touch", "/data/x"], volumes=mounts, remove=True)
+        assert Path(volume.attrs["Mountpoint"], "x").exists()
+        assert is_plain(volume.attrs)
+    finally:
+        volume.remove()
 
 
 @pytest.mark.docker
@@ -311,6 +325,8 @@ def test_what_an_image_declares_gives_way_to_what_is_mounted_there() -> None:
         ),
         ({"driver": "nfs"}, {"Driver": "local"}, ["its driver is local, not nfs"]),
         ({"driver": "nfs", "driver_options": {"a": "b"}}, {"Driver": "nfs", "Options": None}, []),
+        ({"driver": "local"}, {"Driver": "local", "Options": {"o": ""}}, []),
+        ({"driver_options": {"o": ""}}, {"Driver": "local", "Options": {"o": ""}}, []),
     ],
 )
 def test_only_what_is_asked_for_can_differ(

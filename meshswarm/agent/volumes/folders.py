@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from meshswarm.errors import Conflict, Unavailable
+from meshswarm.model.volume import options_in_effect
 from meshswarm.model.volume_transfer import RETAINED_NAME
 
 _TAR = (
@@ -43,7 +44,8 @@ _IN_GROUP = re.compile(r"/.+/pool/sets/[^/]+/live/volumes/([^/]+)")
 
 def is_plain(volume: Mapping[str, Any]) -> bool:
     """Return whether the engine keeps the data of the described volume in its own folder."""
-    return volume["Driver"] == "local" and (not volume.get("Options") or is_unprunable(volume))
+    options = options_in_effect(volume["Driver"], volume.get("Options") or {})
+    return volume["Driver"] == "local" and (not options or is_unprunable(volume))
 
 
 def unprunable_options(root: Path, name: str) -> dict[str, str]:

@@ -13,7 +13,7 @@ from attrs import evolve, frozen
 from meshswarm.compose.attributes.located_value import Cursor, Section
 from meshswarm.compose.attributes.value_types import applied, different, host_path, section, text
 from meshswarm.compose.diagnostics import NotRunnable, Unfit
-from meshswarm.model.volume import WRITTEN_KINDS, Mount, MountKind
+from meshswarm.model.volume import WRITTEN_KINDS, Mount, MountKind, options_in_effect
 
 KINDS = {kind.value: kind for kind in WRITTEN_KINDS}
 PROPAGATIONS = ("rprivate", "private", "rshared", "shared", "rslave", "slave")
@@ -54,7 +54,7 @@ def is_bound_path(driver: str | None, options: Mapping[str, str]) -> bool:
 
 def driver_options(volume: Section) -> Mapping[str, str]:
     """Return the `driver_opts` of a named volume, with the path that it binds made absolute."""
-    options: Mapping[str, str] = volume.get("driver_opts", {})
+    options = options_in_effect(volume.get("driver"), volume.get("driver_opts", {}))
     if not is_bound_path(volume.get("driver"), options) or options["device"].startswith("/"):
         return options
     place = (volume.at("driver_opts").entries() or {})["device"]

@@ -12,7 +12,7 @@ from meshswarm.model.host_data import is_shared
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.task import TaskState
-from meshswarm.model.volume import Mount
+from meshswarm.model.volume import Mount, options_in_effect
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import name_for, owner_of, places_of
 from meshswarm.store.view import View
@@ -107,7 +107,7 @@ def _used(view: View, owner: str, mount: Mount) -> Iterator[Mount]:
 
 def _differing(old: Mount, new: Mount) -> list[str]:
     """Return the names of the options that differ. Their values may hold passwords."""
-    before, after = old.driver_options, new.driver_options
+    before, after = (options_in_effect(mount.driver, mount.driver_options) for mount in (old, new))
     return sorted(key for key in {*before, *after} if before.get(key) != after.get(key))
 
 

@@ -28,6 +28,22 @@ def test_a_volume_that_binds_a_relative_path_needs_the_folder_on_the_nodes() -> 
 
 
 @pytest.mark.parametrize(
+    ("volume", "kept"),
+    [
+        ("driver_opts: {type: '', o: '', device: ''}", ()),
+        ("driver: local, driver_opts: {type: '', o: '', device: ''}", ()),
+        ("driver_opts: {type: tmpfs, o: '', device: tmpfs}", ("type", "o", "device")),
+        ("driver: other, driver_opts: {type: ''}", ("type",)),
+    ],
+)
+def test_a_local_volume_whose_options_are_all_empty_is_a_plain_one(volume, kept):
+    found = loaded(
+        f"services: {{a: {{image: x, volumes: ['v:/1']}}}}\nvolumes: {{v: {{{volume}}}}}"
+    )
+    assert {*kept} == found.spec.services[0].task.mounts[0].driver_options.keys()
+
+
+@pytest.mark.parametrize(
     ("written", "meant", "warning"),
     [
         ("/a:/b:readonly", "/a:/b", "`readonly` has no effect, and the mount is writable"),

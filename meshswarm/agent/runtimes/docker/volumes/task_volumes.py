@@ -49,7 +49,7 @@ from meshswarm.model.given_names import RENEWAL, is_given_name, renewal_of, unna
 from meshswarm.model.host_data import is_of_host, is_path, outlasts_reboot, path_of
 from meshswarm.model.service import TaskSpec
 from meshswarm.model.task import Reason, Task
-from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume import Mount, MountKind, options_in_effect
 from meshswarm.store.assignments import Assignment
 from meshswarm.store.lookups.volumes import way_to_stop
 
@@ -431,7 +431,7 @@ def differences_of(mount: Mount, found: Json) -> list[str]:
     present: Mapping[str, Any] = {} if folders.in_group(found) else found.get("Options") or {}
     if driver != "local" and not present:  # some drivers do not report their options
         return differences
-    wanted = mount.driver_options
+    present, wanted = (options_in_effect(driver, x) for x in (present, mount.driver_options))
     for key in sorted({*present, *wanted}):
         if present.get(key) != wanted.get(key):
             was, now = (quoted_or_unset(options.get(key)) for options in (present, wanted))
