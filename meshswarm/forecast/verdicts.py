@@ -26,7 +26,7 @@ from meshswarm.model.databases import buffering_of, database_of
 from meshswarm.model.entry import DNS_TTL_S, ENTRY
 from meshswarm.model.file import Config, FileKind
 from meshswarm.model.node import NodeRole, NodeState
-from meshswarm.model.service import Service, ServiceSpec
+from meshswarm.model.service import RestartCondition, Service, ServiceSpec
 from meshswarm.model.task import TaskState
 from meshswarm.model.volume import LostNode
 from meshswarm.model.volume_group import PROTECTION, CopyState, Protection, VolumeGroup
@@ -327,6 +327,9 @@ def why_down(end: View, spec: ServiceSpec, fate: ServiceForecast, lost: NodeId) 
         found = stuck
     elif fate.serving:
         found = Caveat(Gap.FEWER_REPLICAS, f"fewer replicas of {WHO} run afterwards", look)
+    elif spec.task.restart.condition is RestartCondition.NONE:
+        way = "that is harmless once it has completed; otherwise write `restart: unless-stopped`"
+        found = Caveat(Gap.STAYS_DOWN, f"the restart policy of {WHO} allows no new task", way)
     else:
         found = Caveat(Gap.STAYS_DOWN, f"no other server can run {WHO}", look)
     is_fatal = found.code is not Gap.FEWER_REPLICAS

@@ -85,6 +85,13 @@ def test_exceptions(top, services, expected):
     assert expected == brief(Shop().up(top, **services))
 
 
+def test_a_running_service_that_is_never_restarted_is_told_so():
+    (verdict,) = judged(Shop().up(web=WEB, setup="image: x, restart: 'no'"))
+    assert ["the restart policy of setup allows no new task"] == [
+        caveat.sentence for caveat in verdict.exceptions
+    ]
+
+
 def test_a_plan_and_a_first_copy_say_what_will_hold():
     shop = Shop()
     put = PutStack(spec=checked_stack(shop.view, project(AUTO, web=WEB), USUAL, print))
