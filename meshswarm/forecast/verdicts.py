@@ -41,6 +41,7 @@ from meshswarm.store.lookups.volume_groups import (
     why_cannot_start,
 )
 from meshswarm.store.lookups.volume_transfers import name_of
+from meshswarm.store.versions import is_before_upgrade
 from meshswarm.store.view import View
 
 SPAN_MS = 240_000
@@ -88,6 +89,8 @@ def verdicts(
     nodes = view.servers()
     if len(nodes) > 1 and all(node.description.wire.is_loopback for node in nodes):
         return []  # the nodes of a dev cluster are not servers
+    if is_before_upgrade(view) and any(row.is_unconverted for row in view.volume_sets.values()):
+        return []  # release 0.6 still copies them, by rules that the forecast does not have
     if sum(task.is_live for task in view.tasks.values()) > MOST_TASKS:
         return [Verdict(stack=x, outcome=Survival.UNKNOWN) for x in only or _stacks(view, None)]
     question = evolve(question, span_ms=SPAN_MS)

@@ -75,6 +75,11 @@ def is_earlier(node: Node, release: Version = RELEASE) -> bool:
     return bool(version) and release_of(version) < release
 
 
+def is_before_upgrade(view: View) -> bool:
+    """Return whether no node runs this release yet, so that the rules of the last one hold."""
+    return all(map(is_earlier, view.nodes.values()))
+
+
 def too_old(name: str, version: str) -> str | None:
     """Return why a node of this version cannot work with this release. Return None if it can, or
     if its version is not known."""

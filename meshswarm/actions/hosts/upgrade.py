@@ -21,7 +21,13 @@ from meshswarm.actions.hosts.health import (
 from meshswarm.actions.hosts.host import Ask, Host, HostsJob, Plan, prepare_all, refuse, words_of
 from meshswarm.actions.hosts.layout import GO_BACK
 from meshswarm.actions.hosts.steps import ScriptStep, SoftwareGoal
-from meshswarm.actions.standby.conversions import Sizes, late_nodes, planned, unconverted
+from meshswarm.actions.standby.conversions import (
+    POOL_BYTES,
+    Sizes,
+    late_nodes,
+    planned,
+    unconverted,
+)
 from meshswarm.errors import Conflict, MeshswarmError
 from meshswarm.formats.wording import listed, size
 from meshswarm.model.access import Access, AccessRole
@@ -30,6 +36,7 @@ from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.reports.overlay import AGAINST_REFUSAL
 from meshswarm.store.guards.powers import grant_command, needs_grants, powers_in
+from meshswarm.store.lookups.backups import plan_of
 from meshswarm.store.lookups.owners import Owners
 from meshswarm.store.lookups.ports import private_ports
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, is_earlier, managers_know, too_old
@@ -205,9 +212,12 @@ def _against_conversion(facts: Facts, member: Member, view: View) -> Iterator[st
 def _without_copies(hosts: Sequence[Host], health: ClusterHealth) -> Iterator[str]:
     rows, upgraded = unconverted(health.view), {_member(host, health).id for host in hosts}
     if copied := [row.title for row in rows if row.standbys]:
+        advice = "Run `meshswarm backup run` first"
+        if plan_of(health.view) is None:
+            advice = "The cluster has no backups either: see `meshswarm backup enable --help`"
         yield (
             "from the upgrade of one of its nodes until the end of its conversion, a volume group "
-            f"is not copied to its standby: {listed(copied)}. Run `meshswarm backup run` first"
+            f"is not copied to its standby: {listed(copied)}. {advice}"
         )
     for row in rows:
         if names := late_nodes(health.view, row, upgraded):
@@ -217,12 +227,13 @@ def _without_copies(hosts: Sequence[Host], health: ClusterHealth) -> Iterator[st
 def _lacks_of_space(hosts: Sequence[Host], health: ClusterHealth, sizes: Sizes) -> Iterator[str]:
     for host in hosts:
         node_id, free_bytes = _member(host, health).id, host.facts.conversion_bytes
-        own = (x for x in unconverted(health.view) if x.primary == node_id or x.standby(node_id))
-        needed_bytes = sum(sizes.groups.get(row.id, 0) for row in own)
-        if free_bytes is not None and free_bytes < needed_bytes:
+        own = [x for x in unconverted(health.view) if x.primary == node_id or x.standby(node_id)]
+        needed_bytes = POOL_BYTES + sum(sizes.groups.get(row.id, 0) for row in own)
+        if own and free_bytes is not None and free_bytes < needed_bytes:
             yield (
-                f"{host.name}: its conversions take {size(needed_bytes)}, and the disk of its pool "
-                f"has {size(free_bytes)} free. A group that lacks the space runs on without a copy"
+                f"{host.name}: its conversions need {size(needed_bytes)}, and the disk of its pool "
+                f"has {size(free_bytes)} free. Free {size(needed_bytes - free_bytes)} first: "
+                "a group that lacks the space runs on without a standby"
             )
 
 

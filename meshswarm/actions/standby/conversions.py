@@ -32,6 +32,9 @@ from meshswarm.store.view import View
 BYTES_A_SECOND = 50 << 20
 """The assumed speed of each pass over the data, as on the disk of a small cloud server."""
 
+POOL_BYTES = 3 << 29
+"""The free space that a node's new pool needs beyond the data: its least size, and a reserve."""
+
 SIZES_S = 60.0
 """How long a node may take to measure its volumes."""
 
@@ -120,10 +123,13 @@ def _steps(view: View, row: VolumeGroup, data_bytes: int | None) -> Iterator[str
         # Each snapshot and the live data are copied and compared. Then the standby gets them.
         passes = 2 * (len(row.kept) + 1) + 1
         took = f"about {seconds(60 * (1 + passes * data_bytes // BYTES_A_SECOND // 60))}"
-    yield f"convert it into a mirror on {primary}, while its tasks run: {took}"
-    yield f"take free space on {listed(nodes, ' and on ')} until the old data is deleted: {space}"
-    if services := [spec.name for spec in members_of(view, row) if spec.name in view.service_ids]:
-        yield f"restart {listed(services)} once"
+    services = [spec.name for spec in members_of(view, row) if spec.name in view.service_ids]
+    meanwhile = ", while its tasks run" if services else ""
+    yield f"convert it into a mirror on {primary}{meanwhile}: {took}"
+    where = f"each of {listed(nodes)}" if nodes[1:] else primary
+    yield f"it needs free space on {where}: {space}, plus {size(POOL_BYTES)} for a first pool"
+    if services:
+        yield f"restart {listed(services)} once, with a pause that grows with the number of files"
 
 
 def check_releases(view: View, rows: Sequence[VolumeGroup], sizes: Sizes) -> None:
@@ -133,7 +139,7 @@ def check_releases(view: View, rows: Sequence[VolumeGroup], sizes: Sizes) -> Non
     if names := sorted(late.union(*(late_nodes(view, row) for row in rows))):
         raise Conflict(
             f"nothing was converted, since release 0.6 still runs on {listed(names)}",
-            hint="upgrade those hosts first: `meshswarm help upgrade-notes`",
+            hint="`meshswarm cluster upgrade` upgrades those hosts, and then converts the groups",
         )
 
 
@@ -158,7 +164,7 @@ async def convert_all(client: Client, ids: Sequence[str], patience_s: float, tel
         except MeshswarmError as error:
             failures.append("; ".join([f"{row.title}: {error.message}", *error.details]))
             tell(warning(failures[-1]))
-    said = f"the conversion of {count(len(failures), 'volume group')} of {len(ids)} is not done"
+    said = f"the conversion has not ended for {len(failures)} of {count(len(ids), 'volume group')}"
     left = await _convert_retained(client, tell)
     if failures or left:
         raise MeshswarmError(
@@ -166,6 +172,8 @@ async def convert_all(client: Client, ids: Sequence[str], patience_s: float, tel
             details=[*failures, *left],
             hint=f"`meshswarm status` says what helps, and `{CONVERT}` converts the rest",
         )
+    if ids:
+        tell(info(f"{count(len(ids), 'volume group')} converted"))
 
 
 async def _convert_retained(client: Client, tell: Tell) -> list[str]:
@@ -182,10 +190,10 @@ async def _convert_retained(client: Client, tell: Tell) -> list[str]:
         try:
             if any(restore.origin for restore in restores_under_way(view)):
                 raise Conflict("a copy is open, or is being restored")
-            tell(info(f"{node.name} converts its retained data"))
+            tell(info(f"node {node.name} converts its retained data"))
             async with (await client.reach(node.id)).stream(CONVERT_RETAINED, staying) as parts:
                 done = [part.body async for part in parts]
-            tell(info(f"{node.name} has converted {count(len(done), 'part')} of retained data"))
+            tell(info(f"node {node.name} has converted its retained data ({len(done)} in all)"))
         except MeshswarmError as error:
             failures.append(f"retained data on {node.name}: {error.sentence}")
     return failures
@@ -251,11 +259,11 @@ def _step_of(view: View, row: VolumeGroup) -> str:
         why = in_words(row.failure) or "its data has gone to another node, or was removed"
         raise MeshswarmError(f"it stays in the old pool, and is not copied: {why}")
     if row.takeover is not None:
-        return f"its tasks stop, and {primary} copies and compares the last changes"
+        return f"{primary} copies and compares the last changes, while no task runs"
     if (done := len(row.conversion.positions)) < len(row.kept):
         return f"{primary} copies snapshot {done + 1} of {len(row.kept)}, while the tasks run"
     if row.conversion.is_copied:
-        return "it is copied, and its tasks stop once its jobs have finished"
+        return "it is copied; the last step waits only for running jobs and restores"
     return f"{primary} copies the data, while the tasks run"
 
 

@@ -34,6 +34,7 @@ from meshswarm.store.lookups.volume_groups import (
     why_cannot_start,
 )
 from meshswarm.store.lookups.volume_transfers import name_of, tasks_using
+from meshswarm.store.versions import is_before_upgrade
 from meshswarm.store.view import Table, View
 
 TABLES: tuple[Table, ...] = (
@@ -114,7 +115,8 @@ def copies_in_lines(view: View, row: VolumeGroup, statuses: Statuses) -> list[st
 
 def _line(view: View, row: VolumeGroup, standby: Standby, status: CopyStatus | None) -> str:
     if row.is_unconverted:
-        return f"{name_of(view, standby.node_id)} {row.state_in_words(standby)}"
+        state = "by release 0.6" if is_before_upgrade(view) else row.state_in_words(standby)
+        return f"{name_of(view, standby.node_id)} {state}"
     if standby.node_id in view.nodes and (
         why_unhealthy := view.nodes[standby.node_id].why_unhealthy
     ):

@@ -342,7 +342,8 @@ class Code(Enum):
     data, so it cannot move, and waits for its host if that is lost. If it has a standby, the alert
     comes after an hour.
 
-    Remove the obstacle that the problem names, and run `cluster upgrade --volumes`."""
+    Remove the obstacle that the problem names, if any. `cluster upgrade --volumes` begins the
+    conversion, or waits for one that is under way."""
     STANDBY_MISSING = "standby_missing", WARNING, "standby", _STANDBY, AlertKind.STANDBY_MISSING
     """A volume has fewer standbys that could take over than it asks for. A first copy counts, and
     so does a standby that is down for less than five minutes. If no copy is in sync or
@@ -446,7 +447,7 @@ class Code(Enum):
     RECOVERED = "recovered", NOTE, "services"
     """An app that was hit by the loss of a node works again."""
     VOLUME_CHANGING = "volume_changing", NOTE, "standby"
-    """A volume is being moved, converted, copied to a further node, or joined with another one."""
+    """A volume is being moved, copied to a further node, or joined with another one."""
     TAKEN_OVER = "taken_over", NOTE, "standby"
     """A standby has taken over within the last day, and no write was lost. This is history, which
     only `why`, `volume ls` and the dashboard show."""

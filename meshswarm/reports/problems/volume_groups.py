@@ -52,6 +52,7 @@ from meshswarm.store.lookups.volume_groups import (
 )
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import owner_of, places_of, unnamed_home
+from meshswarm.store.versions import is_before_upgrade
 from meshswarm.store.view import View
 
 UPGRADE_MS = 3_600_000
@@ -127,7 +128,8 @@ def _of_volume_group(view: View, row: VolumeGroup, now_ms: int) -> Iterator[Grou
         said = f"{primary} cannot set up or copy {words.short_title(row)}"
         yield GroupFinding(Code.VOLUME_BLOCKED, volume, said, row.obstacle, node=primary)
     if row.is_unconverted:
-        if row.takeover is None or row.takeover.kind is not TakeoverKind.CONVERSION:
+        is_stopped = row.takeover is not None and row.takeover.kind is TakeoverKind.CONVERSION
+        if not is_stopped and not is_before_upgrade(view):
             yield _of_conversion(view, row, now_ms)
         return
     if row.failure and now_ms < row.failed_ms + words.LOSS_TOLD_MS:
@@ -144,18 +146,20 @@ def _of_volume_group(view: View, row: VolumeGroup, now_ms: int) -> Iterator[Grou
 
 
 def _of_conversion(view: View, row: VolumeGroup, now_ms: int) -> GroupFinding:
-    """Return the only problem of a group of release 0.6, or a note while it is being converted."""
+    """Return the only problem of a group of release 0.6. It lasts through the conversion."""
     volume, name = row.main_volume, words.short_title(row)
+    outdated = (standby for standby in row.standbys if standby.state is not CopyState.WHOLE)
+    is_due = any(now_ms >= standby.since_ms + UPGRADE_MS for standby in outdated)
     if row.conversion is not None:
-        said, step = f"{name} is being converted to a mirror", words.conversion_step(row)
+        said, step = f"nothing copies {name} until its conversion ends", words.conversion_step(row)
+        if is_lost(view, row.primary):
+            step = f"that waits for {name_of(view, row.primary)}"
         since_ms = row.conversion.began_ms
-        return GroupFinding(Code.VOLUME_CHANGING, volume, said, step, since_ms=since_ms)
+        return GroupFinding(Code.UNCONVERTED, volume, said, step, since_ms=since_ms, is_due=is_due)
     primary = view.nodes.get(row.primary)
     more = [why_no_groups(primary, streams=False)] if primary else []
     more += [f"the last attempt failed: {in_words(row.failure)}"] if row.failure else []
     said, why = f"nothing copies {name}", "it is not converted from release 0.6"
-    outdated = (standby for standby in row.standbys if standby.state is not CopyState.WHOLE)
-    is_due = any(now_ms >= standby.since_ms + UPGRADE_MS for standby in outdated)
     clauses = tuple(filter(None, more))
     return GroupFinding(Code.UNCONVERTED, volume, said, why, more=clauses, is_due=is_due)
 

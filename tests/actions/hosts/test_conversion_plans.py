@@ -26,14 +26,16 @@ def plan_with_old_group(hosts="abcw", **facts_of_a):
 
 
 def test_the_plan_has_the_time_the_space_and_the_risk_of_each_conversion():
-    planned = plan_with_old_group(conversion_bytes=1 << 30)
+    planned = plan_with_old_group(conversion_bytes=4 << 30)
     converts, takes = planned.steps["volume group data"]
-    assert converts.endswith("on a, while its tasks run: about 4 min")
-    assert takes.endswith("on a and on b until the old data is deleted: 3.0 GiB")
+    assert converts.endswith("into a mirror on a: about 4 min")
+    assert takes.endswith("on each of a and b: 3.0 GiB, plus 1.5 GiB for a first pool")
     assert "takes up to 1.0 GiB" in planned.steps["retained data on c"][0]
     uncopied, lack = planned.warnings
     assert "is not copied to its standby: data" in uncopied
-    assert "root@a: its conversions take 3.0 GiB, and the disk of its pool has 1.0 GiB" in lack
+    assert "backup enable" in uncopied, "`backup run` would fail in this cluster"
+    assert "root@a: its conversions need 4.5 GiB, and the disk of its pool has 4.0 GiB" in lack
+    assert "Free 512 MiB first" in lack
 
 
 def test_a_group_is_not_converted_while_its_standby_is_left_out():

@@ -27,7 +27,7 @@ from meshswarm.store.topics.volume_groups import (
 )
 from tests.actions.standby.test_protection import CACHE, DB, WEB, Shop, keyed
 from tests.control.standby.test_findings import describe, events
-from tests.forecast.test_verdicts import brief, with_db
+from tests.forecast.test_verdicts import brief, judged, with_db
 from tests.support.standby_world import (
     A,
     B,
@@ -120,11 +120,11 @@ def test_it_is_one_problem_with_its_obstacle_and_an_alert_after_an_hour():
     assert (False, True) == (bool(problem.alert), bool(later.alert))
 
 
-def test_a_conversion_is_a_note_and_its_failure_is_part_of_the_problem():
+def test_the_problem_lasts_through_the_conversion_and_names_its_failure():
     world = upgraded()
     before = world.view
     world.do(ConvertVolumeGroup(id=world.row.id))
-    assert [False] == [problem.is_trouble for problem in found(world)]
+    assert [(Code.UNCONVERTED, True)] == [(x.code, x.is_trouble) for x in found(world)]
     assert ["conversion begun"] == list(events(before, world))
     before = world.view
     report(world, failure="a lacks 3 GiB")
@@ -133,12 +133,12 @@ def test_a_conversion_is_a_note_and_its_failure_is_part_of_the_problem():
     assert {"conversion failed": "data was not converted: a lacks 3 GiB"} == events(before, world)
 
 
-def test_the_last_step_of_a_conversion_is_one_note_too():
+def test_the_last_step_of_a_conversion_is_one_problem_too():
     world = upgraded()
     world.do(ConvertVolumeGroup(id=world.row.id))
     report(world, is_copied=True)
-    (note,) = found(world)
-    assert (False, True) == (note.is_trouble, "its tasks are stopped" in note.text)
+    (problem,) = found(world)
+    assert (Code.UNCONVERTED, True) == (problem.code, "its tasks are stopped" in problem.text)
     before = world.view
     report(world, takeover=1)
     assert ([], True) == (found(world), "converted" in events(before, world))
@@ -149,6 +149,15 @@ def test_the_verdict_fails_until_a_conversion_is_under_way():
     assert ("fails", "unconverted") == brief(world)
     world.do(ConvertVolumeGroup(id=world.row.id))
     assert ("once_in_sync",) == brief(world)
+
+
+def test_a_cluster_that_still_runs_release_0_6_is_not_said_to_lack_its_copies():
+    world = upgraded(with_db())
+    for node in (A, B, C):
+        assert Code.UNCONVERTED in [problem.code for problem in found(world)]
+        describe(world, node, meshswarm_version="0.6.0")
+    assert Code.UNCONVERTED not in [problem.code for problem in found(world)]
+    assert [] == judged(world)
 
 
 def test_releases_go_on_where_no_host_can_mirror_and_new_volumes_stay_plain():
