@@ -13,6 +13,7 @@ from tools.sim.faults.drawing import Fault
 from tools.sim.mirror import run as mirror_run
 from tools.sim.mirrored.casts import MIRRORED
 from tools.sim.mirrored.conversion import CONVERSION
+from tools.sim.mirrored.replicas import REPLICAS
 from tools.sim.placement import run as placement_run
 from tools.sim.postgres.world import CAST
 from tools.sim.standby import run as standby_run
@@ -22,7 +23,7 @@ from tools.sim.standby.second_loss import SECOND_LOSS, SECOND_STREAM_LOSS
 from tools.sim.standby.witness import WITH_MIRRORS, WITH_STREAMS
 
 CASTS = (
-    *(MIRRORED, JOINS, GROWTH, CONVERSION, SECOND_LOSS, WITH_MIRRORS),
+    *(MIRRORED, REPLICAS, JOINS, GROWTH, CONVERSION, SECOND_LOSS, WITH_MIRRORS),
     *(CAST, SECOND_STREAM_LOSS, WITH_STREAMS),
 )
 
@@ -131,7 +132,8 @@ def parser() -> argparse.ArgumentParser:
         choices=("bare", "whole", "ideal", *(cast.name for cast in CASTS), "placement", "mirror"),
         help="bare: only managers; whole: also agents and tasks; ideal: no consensus; "
         "mirrored: volume groups with standbys; joins: they become one; "
-        "growth: they begin without a copy; conversion: one is of release 0.6; "
+        "replicas: several replicas share their volumes; "
+        "growth: groups begin without a copy; conversion: one is of release 0.6; "
         "second-loss, second-loss-postgres: a new primary is lost too; "
         "witness, witness-postgres: two servers and a distant witness; "
         "postgres: a database that streams; placement: full nodes, moves and priorities; "

@@ -40,6 +40,7 @@ WORLDS = {
     "ideal": ("--world", "ideal"),
     "mixed": (),  # each seed draws a bare or a whole world
     "mirrored": ("--world", "mirrored", "--ms", "60000"),
+    "replicas": ("--world", "replicas", "--ms", "60000"),
     "joins": ("--world", "joins", "--ms", "60000"),
     "growth": ("--world", "growth", "--ms", "60000"),
     "conversion": ("--world", "conversion", "--ms", "60000"),
@@ -144,6 +145,7 @@ def long_stages() -> list[Stage]:
     seeds = {"ideal": 100, "mixed": 120, "mirrored": 1_500, "joins": 300, "postgres": 1_000}
     seeds |= {"growth": 200, "witness": 150, "witness-postgres": 150, "placement": 1_000}
     seeds |= {"second-loss": 150, "second-loss-postgres": 50, "mirror": 1_000, "conversion": 500}
+    seeds |= {"replicas": 200}
     tests = {"computing": computing, "local": others, "hosts": host_tests("long")}
     tests |= {f"sim-{world}": simulator(world, count) for world, count in seeds.items()}
     chaos = Part("long-chaos", ("-m", "tools.chaos", "--minutes", "10"))

@@ -11,6 +11,7 @@ from meshswarm.control.scheduling.claims import Claims
 from meshswarm.control.standby import standbys
 from meshswarm.features.volume_transfers.decide import MovePlan
 from meshswarm.forecast import narrowing, verdicts
+from meshswarm.model import host_data
 from meshswarm.model.service import TaskSpec
 from meshswarm.reports import why
 from meshswarm.reports.problems import listing, services, volume_groups
@@ -23,6 +24,11 @@ def moves_to_a_full_node(patch: pytest.MonkeyPatch) -> None:
         return MovePlan(names=(volume,), services=(), unnamed=())
 
     patch.setattr(transfers, "plan_move", plan_move)
+
+
+def spreads_replicas(patch: pytest.MonkeyPatch) -> None:
+    """Each node gives the replicas of a service a volume of its own."""
+    patch.setattr(host_data, "may_run_apart", lambda service: True)
 
 
 def claims_nothing(patch: pytest.MonkeyPatch) -> None:

@@ -1,5 +1,6 @@
 """Judge takeovers, explanations and capacity, by what a user can see of the cluster."""
 
+from collections import defaultdict
 from collections.abc import Iterator
 
 from attrs import frozen
@@ -7,10 +8,12 @@ from attrs import frozen
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, NodeState
 from meshswarm.model.task import Reason
+from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_group import CopyState
 from meshswarm.reports.problems.volume_groups import findings
 from meshswarm.reports.why import why
 from meshswarm.store.lookups.volume_groups import sorted_groups
+from meshswarm.store.lookups.volumes import places_of
 from tools.sim.placement.capacity import (
     Apps,
     Need,
@@ -30,6 +33,20 @@ def overcommitted(cluster: Cluster) -> Iterator[str]:
         needs = needs_on(cluster.view, node_id)
         if too_much := excess(host, needs):
             yield f"{', '.join(map(str, needs))} take {too_much} on {node_id}"
+
+
+def split(cluster: Cluster) -> Iterator[str]:
+    """Yield a sentence for each volume that tasks use, or have used, on two nodes."""
+    view, nodes = cluster.view, defaultdict[str, set[str]](set)
+    for task in cluster.running():
+        for mount in view.spec_of(task).task.mounts:
+            if mount.kind is MountKind.VOLUME:
+                nodes[str(mount.source)].add(str(task.node_id))
+    for held in view.held_volumes.values():
+        for name, node_id in places_of(held).items():
+            nodes[name].add(node_id)
+    for name in sorted(name for name in nodes if len(nodes[name]) > 1):
+        yield f"{name} has different files on {' and '.join(sorted(nodes[name]))}"
 
 
 @frozen(kw_only=True)

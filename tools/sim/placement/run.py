@@ -35,6 +35,7 @@ class Rule(Enum):
     WHY = "wrong explanation"
     PLACES = "needless wait"
     CAPACITY = "overcommitted"
+    SPLITS = "split volume"
     RESTS = "no rest"
     SERVES = "hidden outage"
     PROTECTS = "hidden risk"
@@ -156,6 +157,7 @@ class Play:
     def _watch(self) -> None:
         self._stays.watch()
         self._object(Rule.CAPACITY, judges.overcommitted(self.cluster))
+        self._object(Rule.SPLITS, judges.split(self.cluster))
         if (state := _state_of(self.cluster)) != self._state:
             self._state, self._changed_ms = state, self.cluster.now_ms
             self._changes += 1

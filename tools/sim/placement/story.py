@@ -147,6 +147,9 @@ EPISODES = 4
 STACKED = (3,)
 """The last digits of the seeds whose services are in stacks, as `standby: auto` makes them."""
 
+SHARING = (6, 13, 16)
+"""The remainders by 20 of the seeds in which several replicas share a volume."""
+
 FIRST = {
     Verb.MOVE: 6,
     Verb.DEPLOY: 5,
@@ -184,7 +187,21 @@ def draw(seed: int) -> Story:
     )
     copy_s = rng.choice((1, 4, 20))
     author = _Author(rng, hosts, has_rivals=seed % 2 == 0, has_stacks=seed % 10 in STACKED)
-    return Story(hosts=hosts, copy_s=copy_s, steps=tuple(author.steps()))
+    steps = tuple(author.steps())
+    if seed % 20 in SHARING:
+        steps = tuple(step for own in steps for step in _with_replicas(rng, own))
+    return Story(hosts=hosts, copy_s=copy_s, steps=steps)
+
+
+def _with_replicas(rng: Random, step: Step) -> Iterator[Step]:
+    """Yield the step, and let its deploy have several replicas if they can share its volume."""
+    app = step.app
+    can_share = app.volume and not app.port and app.standby != "postgres"
+    if step.verb is not Verb.DEPLOY or not can_share:
+        yield step
+        return
+    for _ in range(rng.choice((1, 1, 2))):
+        yield evolve(step, app=evolve(app, gib=app.gib // 2, replicas=rng.choice((1, 2, 3, 3))))
 
 
 class _Author:
