@@ -5,6 +5,7 @@ from typing import Any
 
 from attrs import evolve
 
+from meshswarm.actions.checks import before
 from meshswarm.actions.checks.git import check_by_hand
 from meshswarm.actions.events import Accepted, Tell, info, warning
 from meshswarm.client import Client
@@ -13,9 +14,9 @@ from meshswarm.entry.traffic import unmeasured
 from meshswarm.errors import Invalid
 from meshswarm.model.autoscale import MAX_SCALED, Autoscale, Metric, Target
 from meshswarm.model.entry import ENTRY
+from meshswarm.model.host_data import most_replicas
 from meshswarm.model.node_pool import PoolSpec
 from meshswarm.store.commands import PutService
-from meshswarm.store.lookups import git
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.pools import PutPool, RemovePool
 from meshswarm.store.view import Table
@@ -29,13 +30,16 @@ async def change_autoscale(
     tell: Tell,
 ) -> None:
     """Change the setting; without any change, remove it."""
-    view = await client.read(Table.SERVICES, *git.TABLES)
+    view = await client.read(*before.TABLES)
     service = view.find_service(name, to_act=True)
     spec = evolve(service.spec, autoscale=None)
     if fields or targets:
         setting = _changed(service.spec.autoscale, fields, targets)
         spec = evolve(spec, autoscale=setting, replicas=setting.clamped(spec.replicas))
     command = PutService(spec=spec, version=service.version)
+    if most_replicas(spec) > most_replicas(service.spec) and spec.task.mounts:
+        async with before.rights_first(client, command):
+            before.check_services(view, [spec], tell)
     check_by_hand(view, [command], tell)
     outcome = await client.propose(command)
     tell(Accepted(outcome.effects))

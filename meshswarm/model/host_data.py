@@ -179,7 +179,10 @@ def common_volumes(service: ServiceSpec, task: TaskSpec | None = None) -> list[s
 
 def most_replicas(spec: ServiceSpec) -> int:
     """Return how many replicas the service can have without a change by a user."""
-    return max(spec.autoscale.max, spec.replicas) if spec.autoscale else spec.replicas
+    if (setting := spec.autoscale) is None:
+        return spec.replicas
+    scheduled = (limit or 0 for period in setting.schedule for limit in (period.min, period.max))
+    return max(spec.replicas, setting.max, *scheduled)
 
 
 def fenced(service: ServiceSpec, task: TaskSpec) -> TaskSpec:
