@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from meshswarm.actions.volumes.transfers import cancel_transfer, move_volume
+from meshswarm.actions.volumes.transfers import cancel_transfer, merge_volume, move_volume
 from meshswarm.cli.terminal.complete import complete_node
 from meshswarm.cli.terminal.listing import list_command
 from meshswarm.cli.terminal.options import Detach, Output, options_of, seconds_of
@@ -39,6 +39,14 @@ From = Annotated[
         autocompletion=complete_node,
     ),
 ]
+Merge = Annotated[
+    bool,
+    typer.Option(
+        "--merge",
+        help="Merge the parts of a volume that is split over several nodes, and lose no file. "
+        "Without --to, they meet on the node of the first replica.",
+    ),
+]
 Cancel = Annotated[
     bool,
     typer.Option("--cancel", help="Give up the volume's move or restore, and keep the old data."),
@@ -68,6 +76,7 @@ def move(
     volume: Volume,
     to: To = None,
     source: From = None,
+    merge: Merge = False,
     cancel: Cancel = False,
     force: Force = False,
     detach: Detach = False,
@@ -86,6 +95,16 @@ def move(
     options = options_of(ctx, output)
     if cancel:
         act(options, partial(cancel_transfer, volume=volume, source=source, force=force))
+        return
+    if merge and (source is not None or detach):
+        raise typer.BadParameter("it takes neither --from nor --detach", param_hint="--merge")
+    if merge:
+        merging = partial(merge_volume, volume=volume, to=to, force=force, timeout_s=timeout)
+        act(
+            options,
+            merging,
+            goes_on="the cluster completes this part; repeat the command for others",
+        )
         return
     if to is None:
         raise typer.BadParameter("name the node that gets the volume", param_hint="--to")

@@ -13,7 +13,7 @@ WORK, DESCRIBE, SEND = "transfer.work", "transfer.describe", "transfer.send"
 """The agents' methods. The leader calls the first, and a move's target calls the others."""
 
 RETAINED_NAME = re.compile(r"(.+)\.before-[a-z0-9]+-[0-9]+")
-"""The names that `retained_name` gives, for the attempt of a restore or for an upload."""
+"""The names that `retained_name` gives, for the attempt of a restore, an upload or a merge."""
 
 BEGUN = "-begun"
 """Ends the name of an empty volume beside a staged one, once the old data is retained."""
@@ -93,6 +93,9 @@ class VolumeTransfer:
     keeps_running: bool = False
     """Whether these are replaced while the tasks run. The leader offers that in its reminder of the
     check, and the agent's report decides."""
+    merges: tuple[str, ...] = ()
+    """In a move, the volumes of which the target has a part already. Their files are added to that
+    part, and the source retains its own (`retained_name`)."""
     version: Version = field(default=Version(0))
 
     @property

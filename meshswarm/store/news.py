@@ -24,6 +24,7 @@ from meshswarm.model.volume_group import (
     TakeoverKind,
     VolumeGroup,
 )
+from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.model.wal import ArchivedVolume
 from meshswarm.store.commands import (
     Batch,
@@ -46,7 +47,7 @@ from meshswarm.store.topics.volume_groups import (
     ShapeVolumeGroup,
     SwitchPrimary,
 )
-from meshswarm.store.topics.volumes import HoldVolumes
+from meshswarm.store.topics.volumes import BeginTransfer, HoldVolumes
 from meshswarm.store.versions import Behind
 from meshswarm.store.view import Table
 
@@ -103,6 +104,9 @@ NEWS |= News(
 
 # Nodes retain the unnamed volumes of removed services.
 NEWS |= News(attributes=dict.fromkeys((HeldVolumes, HoldVolumes), frozenset({"unnamed_removed"})))
+
+# A move merges the parts of a split volume.
+NEWS |= News(attributes=dict.fromkeys((BeginTransfer, VolumeTransfer), frozenset({"merges"})))
 
 # Daily snapshots.
 NEWS |= News(attributes=dict.fromkeys((KeptSnapshot, KeepSnapshot), frozenset({"is_daily"})))

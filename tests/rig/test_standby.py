@@ -56,6 +56,19 @@ volumes:
 """
 """Uploads a file, and then records it in a row. Both are synced, and hold the upload's time."""
 
+UPLOADS = f"""
+services:
+  web:
+    image: {IMAGE}
+    command: nc -ll -p 80 -e echo VERSION
+    volumes: [media:/media]
+    stop_signal: SIGKILL
+    deploy: {{replicas: 2, update_config: {{order: start-first}}}}
+    x-meshswarm: {{placement: {{together: TOGETHER}}}}
+volumes:
+  media:
+"""
+
 BUSY_S = 10
 """How much longer than its verdict a takeover may take on a machine that runs other tests."""
 
@@ -315,6 +328,53 @@ def test_the_volume_groups_of_two_hosts_become_one_and_take_over_together(scene:
     eventually(lambda: [standby] * 2 == places())
     assert ("files", "rows") == (shell("t_app", "cat /old/file"), shell("t_db", "cat /new/file"))
     hosts.boot(primary)
+
+
+@pytest.mark.covered_by(
+    "tests/control/volumes/test_split_volumes.py::"
+    "test_a_split_stack_runs_on_is_reported_and_gets_its_standby_after_a_merge",
+    "tests/control/volumes/test_shared_volumes.py::"
+    "test_replicas_get_the_default_standby_and_take_over_together",
+    "tests/agent/test_merging.py::test_both_versions_of_a_file_are_kept_and_a_repetition_adds_nothing",
+)
+def test_split_uploads_are_merged_and_their_replicas_take_over_together(scene: Scene) -> None:
+    def in_each(command: str) -> list[str]:
+        engines, tasks = hosts.engines, hosts.running("up_web")
+        return [engines[x.host].docker("exec", x.id, "sh", "-c", command).strip() for x in tasks]
+
+    def places() -> list[str]:
+        return [task.host for task in hosts.running("up_web")]
+
+    def is_protected() -> bool:
+        rows = (row for row in scene.groups() if row.names == ("up_media",) and row.is_ready)
+        return [CopyState.WHOLE] == [standby.state for row in rows for standby in row.standbys]
+
+    hosts, cli = scene.hosts, scene.cli
+    eventually(lambda: are_ready(hosts))
+    cli.deploy(UPLOADS.replace("TOGETHER", "false"), name="up")
+    in_each("hostname > /media/upload-$(hostname); hostname > /media/avatar.png")
+    together = UPLOADS.replace("TOGETHER", "true")
+    assert len(set(places())) == 2
+
+    merged = cli.try_("volume", "move", "up_media", "--merge")
+    assert (0, True) == (merged.returncode, "avatar.from-" in merged.stderr), merged.stderr
+    assert "replaced-" in cli.run("backup", "ls", "up_media")
+    assert (in_each("ls /media | wc -l"), len(set(places()))) == (["4", "4"], 1)
+
+    protected = f"x-meshswarm: {{standby: auto}}{together}"
+    cli.deploy(protected, name="up")
+    eventually(is_protected)
+    cli.deploy(protected.replace("VERSION", "next"), name="up")
+    cli.run("service", "scale", "up_web=3")
+    in_each("touch /media/late-$(hostname); sync")
+    (primary,) = set(places())
+    eventually(is_protected)
+    hosts.crash(primary)
+    eventually(lambda: len(places()) == 3 and primary not in places())
+    assert (in_each("ls /media | wc -l"), len(set(places()))) == (["7"] * 3, 1)
+    hosts.boot(primary)
+    eventually(lambda: are_ready(hosts))
+    cli.run("down", "-p", "up", "-v", "--yes")
 
 
 def test_one_line_brings_an_app_back_from_a_power_cut_as_its_verdict_says(scene: Scene) -> None:

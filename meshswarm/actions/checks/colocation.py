@@ -22,6 +22,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.host_data import (
     SHARED_PATHS,
     TOGETHER,
+    common_volumes,
     data_paths,
     is_of_host,
     is_shared_path,
@@ -33,7 +34,7 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import LostNode
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.volume_groups import groups_by_volume
-from meshswarm.store.lookups.volumes import database_volumes, parts_of, places_of
+from meshswarm.store.lookups.volumes import database_volumes, is_split, places_of
 from meshswarm.store.view import View
 
 MOST_NAMED = 8
@@ -142,7 +143,7 @@ def _way_together(view: View, group: ColocatedGroup) -> str:
         return ""
     if obstacle(group, view.servers()):
         return _SPLIT
-    if split := [name for name in sorted(group.volumes) if len(parts_of(view, name)) > 1]:
+    if split := [name for name in sorted(group.volumes) if is_split(view, name)]:
         return f"merge the parts with `meshswarm volume move {split[0]} --merge`"
     return "first bring the data to a node that suits them all, with `meshswarm volume move`"
 
@@ -152,8 +153,9 @@ def refuse_second_database(view: View, specs: Sequence[ServiceSpec]) -> None:
     present = {spec.name: spec for spec in specs_in(view)}
     for spec in (spec for spec in specs if most_replicas(spec) > 1):
         old = present.get(spec.name)
-        known = database_volumes(old) if old and most_replicas(old) >= most_replicas(spec) else ()
-        if volumes := [name for name in database_volumes(spec) if name not in known]:
+        known = common_volumes(old) if old and most_replicas(old) >= most_replicas(spec) else ()
+        shared = set(common_volumes(spec)).difference(known)
+        if volumes := [name for name in database_volumes(spec) if name in shared]:
             raise Conflict(
                 f"{spec.name} would have several replicas on {volumes[0]}, which destroys its data",
                 hint=f"run one replica, which a standby can replace; or {_OWN_VOLUMES}",
@@ -216,7 +218,7 @@ def _against(view: View, group: ColocatedGroup) -> str:
     )
     joint = (member for member in group.members if member.standby and member.standby.is_joint)
     movable = {*groups_by_volume(view), *(name for spec in joint for name in volumes_in(spec, 1))}
-    movable -= {name for name in group.volumes if len(parts_of(view, name)) > 1}
+    movable -= {name for name in group.volumes if is_split(view, name)}
     if len(named) > 1 and not all(name in movable for on in named for name in named[on]):
         return f"their data is on several nodes ({places})"
     if any(on in view.nodes and not suits_all(group)(view.nodes[on]) for on in named):

@@ -46,7 +46,7 @@ from meshswarm.store.lookups.group_prospects import copies_in_words, released_co
 from meshswarm.store.lookups.streams import can_keep, streamed, why_no_groups
 from meshswarm.store.lookups.volume_groups import groups_by_volume, sorted_groups, volume_groups_of
 from meshswarm.store.lookups.volume_transfers import name_of
-from meshswarm.store.lookups.volumes import name_for, parts_of, places_of, unnamed_home
+from meshswarm.store.lookups.volumes import is_split, name_for, places_of, unnamed_home
 from meshswarm.store.view import View
 
 HELP = "meshswarm help standby"
@@ -181,7 +181,7 @@ class _Layout:
             name in groups and groups[name].primary == on for name, on in places
         )
         can_meet |= wanted.is_joint and self._can_gather(places, wanted)
-        if split := [name for name in sorted(wanted.names) if len(parts_of(self.view, name)) > 1]:
+        if split := [name for name in sorted(wanted.names) if is_split(self.view, name)]:
             yield Conflict(
                 f"{split[0]} is split over several nodes",
                 hint=f"merge the parts: meshswarm volume move {split[0]} --merge",

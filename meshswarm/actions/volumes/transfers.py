@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from itertools import product
 
+from attrs import evolve
+
 from meshswarm.actions.events import Accepted, Tell, ignore, info, warning
 from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.standby import takeovers
@@ -15,15 +17,22 @@ from meshswarm.client import Client
 from meshswarm.control.volumes.host_volumes import is_lost
 from meshswarm.control.volumes.transfer_locks import state_of
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, WaitTimedOut
-from meshswarm.features.volume_transfers.decide import holder_of, plan_move
+from meshswarm.features.volume_transfers.decide import (
+    MovePlan,
+    holder_of,
+    merged_by,
+    parts_to_merge,
+    plan_move,
+)
 from meshswarm.formats.wording import listed, span
 from meshswarm.model.databases import program_of
 from meshswarm.model.host_data import is_within
 from meshswarm.model.volume_backup import BackupSource
-from meshswarm.model.volume_transfer import TransferKind, TransferPhase
+from meshswarm.model.volume_transfer import TransferKind, TransferPhase, retained_name
 from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volume_transfers import (
+    name_of,
     tasks_using,
     title_of,
     transfer_using,
@@ -72,12 +81,8 @@ async def move_volume(
     plan = plan_move(view, volume, holder, target)
     if begun is not None and begun.target == target.id:
         move_id = begun.id
-    elif plan.unnamed and not force:
-        raise Conflict(
-            f"the unnamed volumes of {listed(plan.unnamed)} cannot move",
-            hint="with --force their data is deleted, and the tasks start with new ones",
-        )
     else:
+        _check_unnamed(plan, force=force)
         move_id, kind = secrets.token_hex(6), TransferKind.MOVE
         await client.propose(
             BeginTransfer(id=move_id, kind=kind, names=plan.names, source=holder, target=target.id)
@@ -88,6 +93,55 @@ async def move_volume(
     tell(Accepted(tuple((name, "moving" if detach else "moved") for name in plan.names)))
     if plan.services and not detach:
         await wait(client, WaitGoal(whole=frozenset(plan.services)), start_s, tell)
+
+
+def _check_unnamed(plan: MovePlan, *, force: bool) -> None:
+    if plan.unnamed and not force:
+        raise Conflict(
+            f"the unnamed volumes of {listed(plan.unnamed)} cannot move",
+            hint="with --force their data is deleted, and the tasks start with new ones",
+        )
+
+
+async def merge_volume(
+    client: Client, volume: str, to: str | None, force: bool, timeout_s: float | None, tell: Tell
+) -> None:
+    """Merge the parts of a split volume on one node, one after the other, and bring their tasks.
+
+    All parts are checked before a task stops. A repeated call continues with those that are left.
+    """
+    tables = {*TABLES, Table.STACKS}
+    view = await client.read(*tables)
+    volume = volume_name(view, volume)
+    target = None if to is None else view.find_node(to, to_act=True)
+    target, sources = parts_to_merge(view, volume, target)
+    services: set[str] = set()
+    for source in sources:
+        plan = plan_move(view, volume, source, target)
+        merged_by(view, plan, target)
+        _check_unnamed(plan, force=force)
+        services.update(plan.services)
+    for source in sources:
+        plan = plan_move(view := await client.read(*tables), volume, source, target)
+        begin = BeginTransfer(
+            id=f"{secrets.token_hex(6)}-1",  # the form that `RETAINED_NAME` knows
+            kind=TransferKind.MOVE,
+            names=plan.names,
+            source=source,
+            target=target.id,
+            merges=merged_by(view, plan, target),
+        )
+        begun = transfer_using(view, source, volume)
+        if begun is not None and (begun.target, begun.merges) == (target.id, begin.merges):
+            begin = evolve(begin, id=begun.id)
+        else:
+            await client.propose(begin)
+        await _follow_within(client, begin.id, volume, timeout_s, tell)
+        parts = listed([retained_name(name, begin.id) for name in begin.merges])
+        tell(info(f"{name_of(view, source)} retains its former data as {parts}"))
+    tell(Accepted(((volume, "merged" if sources else "unchanged"),)))
+    if services:
+        await wait(client, WaitGoal(whole=frozenset(services)), timeout_s or START_S, tell)
 
 
 async def _follow_within(

@@ -19,7 +19,7 @@ from weakref import WeakValueDictionary
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
 from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
-from meshswarm.agent.volumes import folders, host_folders
+from meshswarm.agent.volumes import folders, host_folders, merging
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, NotFound, Unavailable
 from meshswarm.formats.wording import plain_line
 from meshswarm.ids import ClusterId, NodeId, ServiceId, TaskId
@@ -257,6 +257,13 @@ class VolumeData:
         self._warn_readers(name)
         places = await self.folder_of(name), await self.folder_of(source)
         await self._call(folders.graft, *places, paths, in_use)
+
+    async def merge(
+        self, name: str, part: str, origin: str, progress: Callable[[int], None]
+    ) -> merging.Merged:
+        """Move the files of the volume `part` into a volume that may be in use (`merging`)."""
+        places = await self.folder_of(name), await self.folder_of(part)
+        return await self._call(merging.merge, *places, origin, progress)
 
     @asynccontextmanager
     async def _stream(

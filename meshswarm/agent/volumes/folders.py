@@ -35,7 +35,7 @@ FILES_CHANGED = 1
 
 QUOTED_BYTES = 400
 
-_AT_FDCWD, _RENAME_EXCHANGE = -100, 2
+_AT_FDCWD, RENAME_NOREPLACE, _RENAME_EXCHANGE = -100, 1, 2
 
 _SHRUNK = re.compile(rb".*?tar: (.*): File shrank by [0-9]+ bytes?; padding with zeros$")
 
@@ -235,8 +235,13 @@ def replace_in_volume_group(folder: Path, staged: Path) -> None:
 
 def exchange(one: Path, other: Path) -> None:
     """Let two files or folders of one file system change places, in one step."""
-    rename = ctypes.CDLL(None, use_errno=True).renameat2
-    if rename(_AT_FDCWD, bytes(one), _AT_FDCWD, bytes(other), _RENAME_EXCHANGE):
+    rename(one, other, _RENAME_EXCHANGE)
+
+
+def rename(source: Path, target: Path, flags: int) -> None:
+    """Rename an entry with the flags of renameat2(2)."""
+    call = ctypes.CDLL(None, use_errno=True).renameat2
+    if call(_AT_FDCWD, bytes(source), _AT_FDCWD, bytes(target), flags):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 

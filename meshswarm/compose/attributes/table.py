@@ -225,7 +225,7 @@ _SERVICE: _Rows = (
             whole(1, MAX_COUNT),
             "The largest difference in tasks between two values of the first spread preference",
         ),
-        _yes("together", value_types.flag, "false: the service may run apart from its group"),
+        _yes("together", value_types.flag, "false: tasks may run apart, with a volume per node"),
         _yes("affinity", placements.rules, "The services on whose nodes the tasks run"),
         _yes("affinity.*.service", text, "The name in this file, or the full name"),
         _yes("affinity.*.required", value_types.flag, "false: only if possible (true)"),

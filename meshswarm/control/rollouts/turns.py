@@ -32,7 +32,7 @@ from meshswarm.model.service import Service, ServiceSpec, TaskSpec
 from meshswarm.model.task import DesiredState, Health, Task, TaskState
 from meshswarm.model.update_order import in_effect, shared_by_replicas
 from meshswarm.store.lookups.vitals import awaits_answers
-from meshswarm.store.lookups.volumes import parts_of
+from meshswarm.store.lookups.volumes import is_split
 from meshswarm.store.view import View
 
 SETTLE_MS = 2_000
@@ -280,7 +280,7 @@ def starts_first(view: View, service: Service, slot: Slot) -> bool:
         return False
     shared = shared_by_replicas(service.spec)
     return all(
-        name in shared and len(parts_of(view, name)) <= 1
+        name in shared and not is_split(view, name)
         for name in contested_volumes(old, new, service.spec.name, str(slot.number))
     )
 

@@ -44,6 +44,7 @@ from meshswarm.store.lookups.volume_groups import drain_by_ms, group_among, grou
 from meshswarm.store.lookups.volume_transfers import name_of, title_of, transfer_using
 from meshswarm.store.lookups.volumes import (
     awaits_carrying,
+    is_split,
     owner_of,
     parts_of,
     places_of,
@@ -90,7 +91,7 @@ def _is_decisive(
         and node_id in common_nodes(view, group)
         and not is_lost(view, node_id)
         and not _is_closed(view, node_id)
-        and len(parts_of(view, name)) > 1
+        and is_split(view, name)
         for name, _ in home.places
         for node_id in home.nodes
     )

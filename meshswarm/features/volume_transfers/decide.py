@@ -2,6 +2,7 @@
 
 from attrs import evolve, frozen
 
+from meshswarm.control.colocation.groups import specs_in
 from meshswarm.control.pass_state import PassState
 from meshswarm.control.scheduling.fit import misfit
 from meshswarm.control.scheduling.occupancy import Occupancy
@@ -14,7 +15,14 @@ from meshswarm.model.host_data import is_path, is_shared
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.lookups.volume_transfers import name_of
-from meshswarm.store.lookups.volumes import places_of, refuse_path, refuse_slot
+from meshswarm.store.lookups.volumes import (
+    database_volumes,
+    parts_of,
+    places_of,
+    refuse_path,
+    refuse_slot,
+)
+from meshswarm.store.versions import WITH_SAFE_DEFAULTS, is_earlier
 from meshswarm.store.view import View
 
 
@@ -40,6 +48,43 @@ def is_due(view: View, row: VolumeTransfer) -> bool:
     return source is None or source.state is not NodeState.SUSPECT
 
 
+def parts_to_merge(view: View, volume: str, target: Node | None) -> tuple[Node, list[NodeId]]:
+    """Return the node that keeps its part of the volume, and the nodes with the other parts.
+
+    By default, the part of the first replica stays. Raises if some part cannot be merged.
+    """
+    refuse_path(volume)
+    nodes = list(parts_of(view, volume, with_apart=True)) or [holder_of(view, volume)]
+    for node_id in (node_id for node_id in nodes if is_lost(view, node_id)):
+        where = name_of(view, node_id)
+        forget = f"meshswarm volume forget {volume} --node {where}"
+        raise Conflict(
+            f"a part of {volume} is on {where}, which is down or has left",
+            hint=f"bring it back, or give that part up: {forget}",
+        )
+    target = target or view.nodes[nodes[0]]
+    if target.id not in nodes:
+        names = listed([name_of(view, node_id) for node_id in nodes], " or ")
+        raise Invalid(f"{target.name} has no part of {volume}", hint=f"merge on {names}")
+    for node in (view.nodes[node_id] for node_id in nodes if len(nodes) > 1):
+        if is_earlier(node, WITH_SAFE_DEFAULTS):
+            raise Conflict(f"{node.name} is too old to merge", hint="meshswarm cluster upgrade")
+    return target, [node_id for node_id in nodes if node_id != target.id]
+
+
+def merged_by(view: View, plan: MovePlan, target: Node) -> tuple[str, ...]:
+    """Return the plan's volumes of which the target has a part. Raises for those of a database."""
+    names = tuple(name for name in plan.names if target.id in parts_of(view, name, with_apart=True))
+    for spec in specs_in(view):
+        for name in (name for name in database_volumes(spec) if name in names):
+            raise Conflict(
+                f"{name} has the data of {spec.name}, which a merge of files would destroy",
+                hint="save each part with the program's own dump; then run one replica, and delete "
+                f"the other parts with `meshswarm volume rm {name} --node NODE --force`",
+            )
+    return names
+
+
 def holder_of(view: View, volume: str) -> NodeId:
     """Return the only node that has the volume."""
     refuse_path(volume)
@@ -47,7 +92,10 @@ def holder_of(view: View, volume: str) -> NodeId:
     nodes = {place for place in places if place is not None}
     if len(nodes) > 1:
         names = ", ".join(sorted(name_of(view, node_id) for node_id in nodes))
-        raise Invalid(f"each of {names} has its own {volume}", hint="choose one with --from NODE")
+        raise Invalid(
+            f"each of {names} has its own {volume}",
+            hint="choose one with --from NODE, or add --merge",
+        )
     if nodes:
         return nodes.pop()
     mounts = (mount for service in view.services.values() for mount in service.spec.task.mounts)

@@ -188,6 +188,11 @@ class Code(Enum):
     """Docker Compose runs a service beside the cluster, and writes data.
 
     Stop that container on its host, with the command that the problem names."""
+    VOLUME_SPLIT = "volume_split", WARNING, "data", "meshswarm volume move {} --merge"
+    """Several nodes have a volume of one name, so tasks that share it see different files. Release
+    0.6 gave each node its own.
+
+    Merge the parts with `volume move --merge`, which loses no file."""
     MEMORY_LIMIT = "memory_limit", WARNING, "memory", "", AlertKind.MEMORY_LIMIT
     """Within ten minutes, the kernel has killed a process at a running task's memory limit.
 

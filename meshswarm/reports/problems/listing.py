@@ -6,6 +6,7 @@ from attrs import evolve
 
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.entry import ENTRY
+from meshswarm.model.host_data import common_volumes
 from meshswarm.model.node import NodeState
 from meshswarm.model.node_condition import ConditionKind
 from meshswarm.model.service import Service
@@ -18,7 +19,13 @@ from meshswarm.reports.problems.codes import Code, Severity
 from meshswarm.reports.problems.git import of_git
 from meshswarm.reports.problems.nodes import of_nodes
 from meshswarm.reports.problems.problem import START, Measures, Problem
-from meshswarm.reports.problems.services import of_job, of_releases, of_second_writers, of_service
+from meshswarm.reports.problems.services import (
+    of_job,
+    of_releases,
+    of_second_writers,
+    of_service,
+    of_split_volumes,
+)
 from meshswarm.reports.problems.setup import of_certificates, of_dns, of_middlewares, of_setup
 from meshswarm.reports.problems.volume_groups import findings, findings_of
 from meshswarm.store.lookups.backups import is_trial
@@ -47,6 +54,7 @@ def problems_in(view: View, now_ms: int, measures: Measures | None = None) -> li
         *_of_managers(view, now_ms, measures),
         *of_setup(view, measures.answers),
         *of_second_writers(view),
+        *of_split_volumes(view),
         *of_certificates(view, at_ms),
         *of_dns(view, at_ms),
         *of_middlewares(view),
@@ -67,6 +75,7 @@ def problems_of(view: View, service: Service, now_ms: int) -> list[Problem]:
     """Return the part of the list that concerns the service or a node. This costs less than the
     whole list, but finds no cause among other services."""
     found = [*of_nodes(view, START), *of_second_writers(view), *findings_of(view, service, now_ms)]
+    found += of_split_volumes(view) if common_volumes(service.spec) else ()
     own = () if is_trial(service) else of_service(view, service, now_ms)
     return _with_causes(view, [*found, *own], now_ms)
 

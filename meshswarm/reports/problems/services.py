@@ -5,11 +5,13 @@ from itertools import pairwise
 
 from attrs import evolve
 
+from meshswarm.control.colocation.groups import specs_in
 from meshswarm.control.services.restart import end_of
 from meshswarm.control.services.slot_steps import slots_wanted
 from meshswarm.entry.services import has_option
 from meshswarm.formats.wording import count, listed, size
 from meshswarm.model.alert import FAILED
+from meshswarm.model.host_data import common_volumes
 from meshswarm.model.job import Job, Run, RunPhase
 from meshswarm.model.node import NodeState
 from meshswarm.model.rollout import Rollout, RolloutPhase, RolloutReason
@@ -32,7 +34,7 @@ from meshswarm.store.lookups.stack_revisions import (
     revisions_of,
 )
 from meshswarm.store.lookups.stopped import is_stopped
-from meshswarm.store.lookups.volumes import owner_of, second_writers
+from meshswarm.store.lookups.volumes import database_volumes, owner_of, parts_of, second_writers
 from meshswarm.store.view import View
 
 ROLLED_BACK_MS = 600_000
@@ -82,6 +84,26 @@ def of_second_writers(view: View) -> Iterator[Problem]:
     for name, text in second_writers(view):
         said, app = f"{name} also runs under Docker Compose", view.find_service(name).spec.stack
         yield Problem(Code.SECOND_WRITER, name, said, text, services=(name,), app=app or name)
+
+
+def of_split_volumes(view: View) -> Iterator[Problem]:
+    """Yield the volumes whose users are meant to see the same files, and do not."""
+    specs = specs_in(view)
+    for name in sorted({name for spec in specs for name in common_volumes(spec)}):
+        if len(parts := parts_of(view, name)) < 2:
+            continue
+        users = [spec for spec in specs if name in common_volumes(spec)]
+        nodes = listed(sorted(node_name(view, node_id) or node_id for node_id in parts), most=5)
+        problem = Problem(
+            Code.VOLUME_SPLIT,
+            name,
+            f"{name} is split over {nodes}",
+            "each node has different files",
+            services=tuple(sorted(spec.name for spec in users)),
+            app=min(spec.stack or spec.name for spec in users),
+        )
+        is_database = any(name in database_volumes(spec) for spec in users)
+        yield evolve(problem, remedies=run("meshswarm help volumes")) if is_database else problem
 
 
 def of_outage(view: View, outage: Outage) -> Problem:

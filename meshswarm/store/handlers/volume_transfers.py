@@ -76,6 +76,7 @@ def begin(transaction: Transaction, command: BeginTransfer) -> Effects:
         source=command.source,
         target=command.target,
         replaces=command.replaces,
+        merges=command.merges,
     )
     return add(transaction, row)
 
@@ -101,6 +102,8 @@ def _check_form(command: BeginTransfer) -> None:
             raise Invalid(f"{name!r:.100} is not a valid name", hint="meshswarm volume ls")
     if (command.source != command.target) != (command.kind is TransferKind.MOVE):
         raise Invalid("a move has two different nodes, and a restore or backup has one")
+    if not {*command.merges} <= set(command.names if command.kind is TransferKind.MOVE else ()):
+        raise Invalid("only volumes that are moved can be merged")
 
 
 def _check_nodes(view: View, new: VolumeTransfer) -> None:
@@ -131,8 +134,9 @@ def _check_users(view: View, new: VolumeTransfer) -> None:
     for name in in_groups:
         check_restore(view, name, new.target)
     if new.kind is TransferKind.MOVE:
-        there = [row.key for row in bound_by(view, new.target, set(new.names))]
-        there += [task.name for task in tasks_using(view, new.target, new.names)]
+        whole = set(new.names) - set(new.merges)
+        there = [row.key for row in bound_by(view, new.target, whole)]
+        there += [task.name for task in tasks_using(view, new.target, whole)]
         if there:
             raise Conflict(
                 f"{name_of(view, new.target)} has its own {names}, with the data of {there[0]}",
@@ -189,7 +193,8 @@ def report(transaction: Transaction, command: ReportTransfer) -> Effects:
     if row.phase is TransferPhase.CHECKING:
         row = evolve(row, total_bytes=command.size_bytes, message=command.warning[:MAX_MESSAGE])
     elif row.phase is TransferPhase.COPYING:
-        row = evolve(row, copied_bytes=command.size_bytes)
+        message = command.warning[:MAX_MESSAGE] if row.merges else row.message
+        row = evolve(row, copied_bytes=command.size_bytes, message=message)
     if not command.is_done:
         return _put(transaction, evolve(row, advanced_at_ms=view.clock_ms, obstacle=""))
     if row.phase is TransferPhase.CHECKING and command.keeps_running and row.paths:

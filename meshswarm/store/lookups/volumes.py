@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from attrs import evolve
 
 from meshswarm.errors import Invalid, NotFound
-from meshswarm.formats.placeholders import partly_filled
+from meshswarm.formats.placeholders import differs_by_task, partly_filled
 from meshswarm.ids import NodeId, ServiceId
 from meshswarm.model.databases import database_of, volumes_with_data
 from meshswarm.model.given_names import for_slot, given_names_of
@@ -107,30 +107,40 @@ def rows_with(view: View, name: str) -> Sequence[HeldVolumes]:
     return _recent[1].get(name, ())
 
 
-def parts_of(view: View, name: str) -> dict[NodeId, list[HeldVolumes]]:
+def parts_of(view: View, name: str, *, with_apart: bool = False) -> dict[NodeId, list[HeldVolumes]]:
     """Return the slots that are meant to see the same files in the volume, by their data's node.
 
     Several nodes mean that the volume is split. The node of the lowest slot comes first.
+    `with_apart` adds the services with `together: false`, which may have a part on each node.
     """
     found: dict[NodeId, list[HeldVolumes]] = {}
     for row in sorted(rows_with(view, name), key=slot_order):
         service, job = view.service_named(row.service), view.job_named(row.service)
         spec = job.spec.service if job else service.spec if service else None
-        if spec is None or name not in common_volumes(spec):
+        if spec is None or name not in common_volumes(
+            evolve(spec, labels={}) if with_apart else spec
+        ):
             continue
         node_id = places_of(row)[name]
-        live = (f"{x.service_name}.{x.slot}" for x in view.tasks_on(node_id) if x.is_live)
-        if spec.on_lost_node is LostNode.WAIT or row.key in live:
+        if spec.on_lost_node is LostNode.WAIT or _runs_on(view, row, node_id):
             found.setdefault(node_id, []).append(row)
     return found
 
 
+def is_split(view: View, name: str) -> bool:
+    """Return whether present services or jobs have files of the volume on several nodes."""
+    return len(parts_of(view, name, with_apart=True)) > 1
+
+
+def _runs_on(view: View, held: HeldVolumes, node_id: NodeId) -> bool:
+    live = (task for task in view.tasks_on(node_id) if task.is_live)
+    return any((task.service_name, slot_of(task)) == (held.service, held.slot) for task in live)
+
+
 def database_volumes(spec: ServiceSpec) -> list[str]:
-    """Return the volumes that all replicas would share, although only one may open their files."""
-    names = (
-        name_for(source, spec.name, "{{.Task.Slot}}") for source in volumes_with_data(spec.task)
-    )
-    return sorted(set(common_volumes(spec)).intersection(names))
+    """Return the volumes with a known database's files, unless each replica has its own."""
+    sources = volumes_with_data(spec.task)
+    return sorted({name_for(x, spec.name, "1") for x in sources if not differs_by_task(x)})
 
 
 def slot_order(held: HeldVolumes) -> tuple[int, str, str]:

@@ -80,6 +80,8 @@ class BeginTransfer:
     target: NodeId
     replaces: NodeId | None = None
     """In a restore, the lost node whose slots get the restored volumes."""
+    merges: tuple[str, ...] = ()
+    """In a move, the volumes whose files are added to those that the target has."""
 
 
 @frozen(kw_only=True)

@@ -168,6 +168,19 @@ def test_only_one_of_two_streamed_databases_may_have_an_affinity(cluster):
     )
 
 
+def test_autoscaling_is_refused_for_a_known_database(cluster):
+    assert 0 == cluster.deploy(db="image: redis, volumes: ['data:/data']"), cluster.err
+    assert CONFLICT == cluster.run("service autoscale t_db --max 3 --cpu 50%")
+    assert "several replicas on t_data" in cluster.err
+    assert cluster.view.find_service("t_db").spec.autoscale is None
+
+
+def test_a_volume_that_is_whole_needs_no_merge(cluster):
+    assert 0 == cluster.deploy(db=f"{PLAIN}, scale: 2"), cluster.err
+    assert 0 == cluster.run("volume move t_data --merge"), cluster.err
+    assert ("unchanged" in cluster.out, len(cluster.view.volume_transfers)) == (True, 0)
+
+
 def test_a_running_set_can_be_deployed_without_its_nodes(guarded):
     guarded.down = {"n2"}
     guarded.settle()

@@ -100,7 +100,7 @@ def test_a_backup_from_before_a_renewal_fills_the_present_volume():
 
 
 def test_the_file_of_one_replica_does_not_go_to_all():
-    spec = evolve(plain("db", "data"), replicas=2)
+    spec = evolve(plain("db", "data"), replicas=2, labels={"meshswarm.together": "false"})
     world = World(spec)
     wish = choice(world, "db", [("data", world.now_ms)])
     with pytest.raises(NotFound):

@@ -214,8 +214,16 @@ def test_the_architecture_does_not_concern_other_data():
     assert [] == lines_about_arch(world, *planned(world.view, "web"))
 
 
-def test_only_the_lost_replica_is_restored_and_never_onto_the_data_of_another():
+def test_one_restore_brings_back_all_replicas_that_share_a_volume():
     world = World(plain("db", "data", replicas=2))
+    world.back_up()
+    world.lose(A)
+    (row,) = planned(world.view, "db")
+    assert (row.names, row.slots) == (("data",), ("db.1", "db.2"))
+
+
+def test_only_the_lost_replica_is_restored_and_never_onto_the_data_of_another():
+    world = World(evolve(plain("db", "data", replicas=2), labels={"meshswarm.together": "false"}))
     world.back_up()
     world.lose(A)
     (row,) = planned(world.view, "db")

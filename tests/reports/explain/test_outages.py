@@ -30,6 +30,7 @@ from tests.support.shown_output import missing
 
 DB = "volumes: ['data:/data']"
 VOLUME = "volumes: {data: {}}"
+APART = "x-meshswarm: {placement: {together: false}}"
 DOWN = "shop_db is down until you act: shop_data is on a, which is down"
 FOUR_MS, DAY_MS = 1_896_062_400_000, 86_400_000
 RESTORE = "restore the backup of 2030-01-31 04:00 UTC (later writes are lost)"
@@ -119,7 +120,8 @@ def test_every_front_end_tells_the_outage_and_none_advises_the_empty_start():
         ("", []),
         (f"{DB}, deploy: {{replicas: 0}}", []),
         ("deploy: {mode: global}", []),
-        (f"{DB}, deploy: {{replicas: 3}}", [DOWN.replace("down until", "1 replica short until")]),
+        (f"{DB}, deploy: {{replicas: 3}}", [DOWN]),
+        (f"{DB}, scale: 3, {APART}", [DOWN.replace("down until", "1 replica short until")]),
         (on("a"), ["shop_db is down until you act: a is down, and no other node fits the service"]),
     ],
 )
@@ -233,7 +235,7 @@ def test_the_empty_start_is_named_only_among_the_ways_out():
 
 
 def test_a_backup_saves_the_volume_of_the_replica_that_is_left():
-    hosts, spec = shop(db=f"{DB}, deploy: {{replicas: 2}}"), BackupSpec(volume="shop_data")
+    hosts, spec = shop(db=f"{DB}, scale: 2, {APART}"), BackupSpec(volume="shop_data")
     with pytest.raises(Invalid, match=r"each of a, . has a volume"):
         source_of(hosts.view, spec, "--node")
     hosts.deploy(VOLUME, db=f"{DB}, deploy: {{replicas: 1}}")

@@ -1,6 +1,7 @@
 """Do the work of one phase of a transfer. Each step can be repeated after an interruption.
 
-*Invariant:* a move's target writes to and removes only volumes that this move has created.
+*Invariant:* a move's target writes to and removes only volumes that this move has created. A merge
+also adds files to the target's own part, and changes none that is there.
 """
 
 import asyncio
@@ -17,6 +18,7 @@ from meshswarm.agent.volumes import folders, host_folders
 from meshswarm.agent.volumes.data import VolumeData, translated
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.formats import codec
+from meshswarm.formats.wording import count
 from meshswarm.ids import NodeId
 from meshswarm.mesh.endpoint import Endpoint
 from meshswarm.mesh.node_links import NodeLink, serve_call, serve_stream
@@ -44,6 +46,11 @@ MOVE_LABEL = "meshswarm.move"
 THROUGH_ENGINE = (
     "a node cannot reach its engine's folders, and the engine does not copy extended attributes, "
     "holes in files, or fractions of seconds"
+)
+
+KEPT_BOTH = (
+    "both parts of {name} had {count} with different content; both versions are kept, and those "
+    "of {node} have `.from-{node}` in their names, such as"
 )
 
 FORMER_POOL = (
@@ -79,6 +86,8 @@ class TransferStep:
         for name in self._row.names:
             if name in self._row.paths:
                 await self._restore_paths(name, self._row.paths[name])
+            elif name in self._row.merges:
+                await self._merge(name)
             else:
                 await (self._restore_folder if name in self._row.folders else work)(name)
         if self._row.kind is TransferKind.MOVE and self._row.phase is TransferPhase.COPYING:
@@ -112,6 +121,57 @@ class TransferStep:
                 await self._delete(name)
             case _:
                 await self._discard(name)
+
+    async def _merge(self, name: str) -> None:
+        data, staged = self._data, staged_name(name, self._row.id)
+        match self._row.phase:
+            case TransferPhase.CHECKING:
+                await self._check_parts(name)
+            case TransferPhase.COPYING:
+                await self._add_part(name, staged)
+            case TransferPhase.CLEANING:
+                await self._retain_part(name, staged + BEGUN)
+            case _:
+                await data.remove(staged)
+
+    async def _check_parts(self, name: str) -> None:
+        found = await _described(await self._reach(self._row.source), name)
+        await self._data.check_plain(name)
+        if found.size_bytes is None or await self._data.free_bytes() is None:
+            raise Conflict(
+                f"a node with a part of {name} cannot reach its engine's folders",
+                hint="to merge, both nodes must run as root beside their engines, with GNU tar",
+            )
+        self.size_bytes += found.size_bytes
+        await self._require(f"volume {name}", self.size_bytes)
+
+    async def _add_part(self, name: str, staged: str) -> None:
+        data, link = self._data, await self._reach(self._row.source)
+        origin = (await _described(link, name)).node_name
+        await data.remove(staged)
+        await data.create_own(staged)
+        async with link.stream(SEND, name) as chunks:
+            await data.write(staged, verified(chunks, self._count))
+        received_bytes = self.size_bytes
+        merged = await data.merge(name, staged, origin, self._count)  # or the move seems stalled
+        self.size_bytes = received_bytes
+        await data.remove(staged)
+        if merged.renamed:
+            examples = ", ".join(map(repr, merged.examples))
+            said = KEPT_BOTH.format(count=count(merged.renamed, "path"), name=name, node=origin)
+            self.warning = "; ".join(filter(None, (self.warning, f"{said} {examples}")))
+
+    async def _retain_part(self, name: str, mark: str) -> None:
+        """Give the source's part another name. The volume `mark` says that it has one already."""
+        data, retained = self._data, retained_name(name, self._row.id)
+        if await data.labels(name) is not None:
+            if await data.labels(mark) is None:
+                await data.check_unused(name)
+                await data.create_retained(retained)
+                await data.replace(retained, name)
+                await data.create_own(mark)
+            await data.remove(name)
+        await data.remove(mark)
 
     async def _restore(self, name: str) -> None:
         data, staged = self._data, staged_name(name, self._row.id)
@@ -222,7 +282,7 @@ class TransferStep:
 
     async def _check_received(self) -> None:
         """No container holds the new volumes yet, so `docker volume prune` may have taken one."""
-        for name in self._row.names:
+        for name in (name for name in self._row.names if name not in self._row.merges):
             if not await self._is_ours(name):
                 raise Unavailable(f"the new copy of {name} was removed on {self._data.node_name}")
 
@@ -273,6 +333,7 @@ class Description:
     labels: Mapping[str, str]
     size_bytes: int | None
     """None if only the engine can reach the volume's folder."""
+    node_name: str = ""
 
 
 def serve_volumes(endpoint: Endpoint, data: VolumeData) -> None:
@@ -282,7 +343,8 @@ def serve_volumes(endpoint: Endpoint, data: VolumeData) -> None:
         name = str(request.body)
         await data.check_plain(name)
         await data.check_unused(name, may_run=True)
-        found = Description(labels=await data.labels(name) or {}, size_bytes=await data.size(name))
+        labels, size_bytes = await data.labels(name) or {}, await data.size(name)
+        found = Description(labels=labels, size_bytes=size_bytes, node_name=data.node_name)
         return Reply(codec.unstructure(found))
 
     serve_call(endpoint, DESCRIBE, describe)
