@@ -78,7 +78,7 @@ async def with_declared(
     specs = [
         service
         for service in loaded.spec.services
-        if service.name in names or reused_by(view, service, loaded)
+        if service.name in names or reused_by(view, service, loaded.reused)
     ]
     if not (specs := [service for service in specs if service.name in (only or [service.name])]):
         return loaded
@@ -106,7 +106,8 @@ def protected(view: View, loaded: Loaded, tell: Tell) -> Loaded:
     if loaded.is_settled:
         return loaded
     images = defaultdict(Declared, loaded.declared)
-    stack = with_services(with_renewals(view, loaded), partial(_with_former_limit, view))
+    stack = with_renewals(view, loaded.spec, images, loaded.renewed, loaded.reused)
+    stack = with_services(stack, partial(_with_former_limit, view))
     names = {spec.name for spec in _to_protect(view, loaded)}
 
     def with_names(spec: ServiceSpec, standby: StandbyPolicy | None) -> ServiceSpec:

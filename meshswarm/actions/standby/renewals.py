@@ -5,11 +5,10 @@ of `up -V`. No data is deleted for that: a given name only advances to its next 
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from attrs import evolve
 
-from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, NotFound, Unavailable
 from meshswarm.formats.wording import listed
 from meshswarm.model.given_names import (
@@ -40,27 +39,33 @@ def can_get_names(spec: ServiceSpec) -> bool:
     return is_lasting and spec.task.runtime is RuntimeKind.DOCKER
 
 
-def with_renewals(view: View, loaded: Loaded) -> StackSpec:
-    """Return the stack with the volumes that the user has renewed or returned to.
+def with_renewals(
+    view: View,
+    stack: StackSpec,
+    declared: Mapping[str, Declared],
+    renewed: Collection[str],
+    reused: Collection[str],
+) -> StackSpec:
+    """Return the stack with new volumes for the `renewed` services, and with the `reused` ones.
 
-    :raises NotFound: if no service had a volume of `loaded.reused` at a path that it has now.
+    :raises NotFound: if no service had a volume of `reused` at a path that it has now.
     """
-    images, unknown = defaultdict(Declared, loaded.declared), set(loaded.reused)
+    images, unknown = defaultdict(Declared, declared), set(reused)
     services = []
-    for spec in loaded.spec.services:
+    for spec in stack.services:
         present = view.service_named(spec.name)
         had = given_names_of(with_kept_names(spec, present.spec)) if present else {}
         paths = {*had, *(mount.target for mount in unnamed(spec.task, images[spec.name].paths))}
         names: dict[str, str] = {}
         renewal = renewal_of(present.spec.task) if present else ""
-        if present and spec.name in loaded.renewed and spec.task.runtime is RuntimeKind.DOCKER:
+        if present and spec.name in renewed and spec.task.runtime is RuntimeKind.DOCKER:
             _require_upgrade(view, spec, "")
             renewal = str(view.index)
             names = {path: _next_name(view, spec, path, name) for path, name in had.items()}
-        for volume, slot in reused_by(view, spec, loaded).items():
+        for volume, slot in reused_by(view, spec, reused).items():
             for path in (x for x in paths if is_given_name(volume, spec.name, x, slot)):
                 names[path] = given_name(spec.name, path, generation=split_generation(volume)[1])
-                _refuse_others(volume, for_slot(names[path], slot), loaded.reused)
+                _refuse_others(volume, for_slot(names[path], slot), reused)
                 unknown.discard(volume)
         labels = {**spec.task.labels, RENEWAL: renewal} if renewal else spec.task.labels
         services.append(
@@ -72,7 +77,7 @@ def with_renewals(view: View, loaded: Loaded) -> StackSpec:
             hint="nothing was changed; look at `meshswarm volume ls`, and mount no other volume at "
             "its path",
         )
-    return evolve(loaded.spec, services=tuple(services))
+    return evolve(stack, services=tuple(services))
 
 
 def _refuse_others(volume: str, chosen: str, reused: Iterable[str]) -> None:
@@ -82,10 +87,10 @@ def _refuse_others(volume: str, chosen: str, reused: Iterable[str]) -> None:
         raise Conflict(f"{both} belong at the same path", hint="name only one of them")
 
 
-def reused_by(view: View, spec: ServiceSpec, loaded: Loaded) -> dict[str, str]:
-    """Return those of `loaded.reused` that the service has used, each with its slot."""
-    used = _used(view, spec.name) if loaded.reused and can_get_names(spec) else {}
-    return {name: slot for name, slot in used.items() if name in loaded.reused}
+def reused_by(view: View, spec: ServiceSpec, reused: Collection[str]) -> dict[str, str]:
+    """Return those of the volumes that the service has used, each with its slot."""
+    used = _used(view, spec.name) if reused and can_get_names(spec) else {}
+    return {name: slot for name, slot in used.items() if name in reused}
 
 
 def names_for(view: View, spec: ServiceSpec, paths: Iterable[str]) -> dict[str, str]:
