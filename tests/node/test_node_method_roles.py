@@ -28,7 +28,7 @@ LOWEST_ROLE = {
     ),
     AccessRole.ADMIN: (
         "disk.build_cache image.tidy overlay.try repository.check repository.open "
-        "standby.convert_retained"
+        "standby.convert_retained project.check project.depart project.name_images"
     ),
     None: (
         "backup.keep entry.answering entry.counts image.offer image.read load.command load.usage "

@@ -8,7 +8,6 @@ it is empty, or once a folder of the project has its files on disk. So each step
 """
 
 import filecmp
-import itertools
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
@@ -242,11 +241,8 @@ class GivingEngine(VolumeEngine):
         """Put the volume's files into the project's folder, and return where the old ones are."""
         if self.volume(name) is None:
             return None
-        source, attempts = self._freed(name), (f"compose-{number}" for number in itertools.count(1))
-        for attempt in attempts:
-            host_folders.discard(path, attempt)
-            if not os.path.lexists(retained := Path(retained_name(str(path), attempt))):
-                break
+        source, attempt = self._freed(name), _next_attempt(path)
+        retained = Path(retained_name(str(path), attempt))
         if Path(directory).is_relative_to(path):
             retained.mkdir(mode=0o700)  # the folders around a file may have protected it
             _merge(source, path, retained)
@@ -320,6 +316,16 @@ def _require_space(root: Path, volumes: Mapping[str, Json], paths: Mapping[str, 
         same = [copy for copy in copies if copy[0].stat().st_dev == place.stat().st_dev]
         names = listed(sorted({name for _, name, _ in same}), most=3)
         host_folders.require_space(place, f"the data of {names}", sum(x for _, _, x in same))
+
+
+def _next_attempt(path: Path) -> str:
+    """Return the first id under which no files are retained. Delete copies that were left over."""
+    number = 1
+    while True:
+        host_folders.discard(path, attempt := f"compose-{number}")
+        if not os.path.lexists(retained_name(str(path), attempt)):
+            return attempt
+        number += 1
 
 
 def _merge(source: Path, folder: Path, retained: Path) -> None:
