@@ -22,6 +22,9 @@ SINGLE_FILE = "file"
 FILES_VOLUME = "meshswarm-files-"
 """The beginning of the names of the volumes in which nodes unpack read-only files of projects."""
 
+SENT_LABEL = "meshswarm.sent."
+"""With a volume's name, the label of a task with the version of the project's folder in it."""
+
 
 class MountKind(Enum):
     """The source of a mount: a path of the host, a named volume, memory, an image, or large
@@ -102,6 +105,14 @@ def options_in_effect(driver: str | None, options: Mapping[str, str]) -> Mapping
     Files that offer a choice of storage set `type`, `o` and `device` to variables that are empty.
     """
     return {} if driver in (None, "", "local") and not any(options.values()) else options
+
+
+class OnConflict(Enum):
+    """The fate of a file in a project's folder that both the user and the app have changed."""
+
+    REFUSE = "refuse"
+    SEND = "send"
+    KEEP = "keep"
 
 
 class LostNode(Enum):

@@ -26,6 +26,7 @@ from meshswarm.features.entry.agent.address import AddressKeeper
 from meshswarm.features.entry.agent.feed import EntryFeed
 from meshswarm.features.host_paths.agent import look_at, serve_paths
 from meshswarm.features.kept_logs.agent import LogKeeper
+from meshswarm.features.project_folders.agent.server import FolderServer
 from meshswarm.features.standby.agent import deputy
 from meshswarm.features.standby.agent.deputy import OverlayDatagrams
 from meshswarm.features.standby.agent.keeper import GroupKeeper
@@ -80,6 +81,7 @@ def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     logs, data = _add_kept_logs(agent), _add_volumes(agent, fetch)
     data.await_log = logs.await_copy
     _add_departures(agent, images, logs)
+    _add_project_folders(agent, data)
     _add_backups(agent, data, _add_standby(agent, keys, fetch, logs, data), images)
     _add_entry(agent)
 
@@ -217,6 +219,13 @@ def _add_volumes(agent: Agent, fetch: Fetch | None) -> VolumeData:
     )
     agent.parts["volumes"] = transfers.run
     return data
+
+
+def _add_project_folders(agent: Agent, data: VolumeData) -> None:
+    server = FolderServer(data, agent.space, agent.data_dir / "folder-edits")
+    server.serve(agent.endpoint)
+    if (seeds := getattr(agent.runtimes.get(RuntimeKind.DOCKER), "seeds", None)) is not None:
+        seeds.follow_edits = server.follow
 
 
 def _add_standby(

@@ -38,6 +38,7 @@ from meshswarm.features.images.reminders import ImageReminders
 from meshswarm.features.kept_logs import agent as kept_logs
 from meshswarm.features.last_words.leader import LastWordsKeeper
 from meshswarm.features.pools.leader.keeper import PoolKeeper
+from meshswarm.features.project_folders import access as project_folders
 from meshswarm.features.standby import access as standby
 from meshswarm.features.vitals.leader import Vitals
 from meshswarm.features.volume_backups import access as volume_backups
@@ -132,6 +133,7 @@ METHODS: dict[str, NodeMethod] = {
     **host_paths.METHODS,
     **images.METHODS,
     **kept_logs.METHODS,
+    **project_folders.METHODS,
     **standby.METHODS,
     **volume_backups.METHODS,
     **volume_transfers.METHODS,

@@ -7,6 +7,7 @@ import shlex
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import datetime
+from typing import Literal
 
 from attrs import evolve, frozen
 
@@ -28,6 +29,7 @@ from meshswarm.calls.remote_pipe import RemotePipe
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid, MeshswarmError, WaitTimedOut, first_of
 from meshswarm.model.pipe import PipeKind, PipeRequest
+from meshswarm.model.volume import OnConflict
 from meshswarm.store.view import Table, View
 
 FilePath = str | os.PathLike[str]
@@ -62,6 +64,7 @@ class AsyncCluster:
         rehearse: bool | None = None,
         replace: bool = False,
         accept_database_changes: bool = False,
+        on_conflict: Literal["refuse", "send", "keep"] = "refuse",
         wait_s: float | None = WAIT_S,
     ) -> DeployReport:
         """Deploy Compose files or a folder as one stack, by default the working directory."""
@@ -73,6 +76,7 @@ class AsyncCluster:
             replace=replace,
             rebuild=build,
             accepts_database_changes=accept_database_changes,
+            on_conflict=OnConflict(on_conflict),
             message=message,
             rollback_on_failure=rollback_on_failure,
             rehearses=rehearse,

@@ -71,8 +71,11 @@ def test_an_installation_comes_along_with_owners_and_links(tmp_path):
             "web", "cat /base/1; stat -c %s /m*.bin /maps/a"
         )
         (tmp_path / "model.bin").write_bytes(data[: 3 << 20])
+        (tmp_path / "postgres/base/2").write_bytes(data[: 5 << 20])
         dev.run(*deploying, "--timeout", "200", timeout_s=240)
-        assert ["new", "3145728"] == shell("web", "cat /base/1; stat -c %s /model.bin")
+        assert ["new", "3145728", "5242880", "1", "2"] == shell(
+            "web", "cat /base/1; stat -c %s /model.bin /base/2; ls -A /base"
+        )
         [web] = engine.containers.list(filters={"name": f"{stack}_web"})
         cluster = web.labels["io.meshswarm.cluster"]
         assert copies()

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from meshswarm.compose.convert.project_files import name_of
 from meshswarm.model.volume_group import LEASE_S, CopyState, VolumeGroup
 from tests.rig.test_services import are_ready, view
-from tests.support.dev import Dev, eventually
+from tests.support.dev import PATIENTLY, Dev, eventually
 from tests.support.docker_engine import IMAGE
 from tools.apps import claims
 from tools.apps.measures import Promise
@@ -192,6 +193,57 @@ def test_the_volume_of_an_image_is_carried_over_and_survives_a_power_cut(scene: 
     cli.run("stack", "rm", "t")
     eventually(lambda: not hosts.running("t_db"))
     cli.run("volume", "rm", "t_db_rows_1")
+    eventually(lambda: not scene.groups())
+
+
+@pytest.mark.covered_by(
+    "tests/actions/stacks/test_folder_edits.py::"
+    "test_a_moved_volume_is_current_and_a_restored_one_gets_the_edits_again",
+    "tests/actions/stacks/test_folder_edits.py::"
+    "test_the_task_of_an_earlier_revision_takes_the_edits_back",
+)
+def test_the_edits_of_a_folder_follow_a_move_a_takeover_a_rollback_and_a_restore(
+    scene: Scene, tmp_path: Path
+) -> None:
+    hosts, cli, volume = scene.hosts, scene.cli, name_of("t", "conf")
+    cli.try_("stack", "rm", "t")
+    eventually(lambda: not hosts.running("t_db"))
+    cli.run("node", "activate", *hosts.names)
+    (tmp_path / "conf").mkdir()
+    project = (str(tmp_path), "-p", "t", "--resolve-image", "never")
+
+    def deploy(name: str, *, standby: str = "true") -> None:
+        """Add a file, which the app removes, and edit another one."""
+        text = DB.replace("VOLUMES", "'./conf:/conf'").replace("STANDBY", standby)
+        for path, content in {"compose.yml": text, "conf/a": name, f"conf/{name}": ""}.items():
+            (tmp_path / path).write_text(content)
+        cli.run("deploy", *project, PATIENTLY)
+        assert f"a\n{name}\n{name}" == scene.shell(f"cd /conf; ls -A; cat a; rm {name}; sync")
+
+    deploy("first", standby="false")
+    deploy("plain", standby="false")
+    (other, *_) = set(hosts.names) - {task.host for task in hosts.running("t_db")}
+    cli.run("volume", "move", volume, "--to", other)
+    deploy("mirrored")
+    first, second = scene.protected()
+    cli.run("volume", "backup", volume, backup := str(tmp_path / "backup"))
+    deploy("undone")
+    hosts.crash(first)
+    scene.runs_on(second)
+    hosts.boot(first)
+    eventually(lambda: are_ready(hosts))
+    cli.run("plan", *project, "--exit-code")
+    cli.run("rollback", "-p", "t", PATIENTLY)
+    assert "mirrored" == scene.shell("cat /conf/a")
+
+    (tmp_path / "conf/undone").unlink()
+    deploy("last")
+    cli.run("volume", "restore", volume, backup, "--force")
+    assert "mirrored" == scene.shell("cat /conf/a")
+    deploy("last")
+    cli.run("stack", "rm", "t")
+    eventually(lambda: not hosts.running("t_db"))
+    cli.run("volume", "rm", volume)
     eventually(lambda: not scene.groups())
 
 

@@ -38,6 +38,7 @@ from meshswarm.features.images.agent.service import UNUSED_DAYS
 from meshswarm.features.pools.decide.provider_answers import Verb
 from meshswarm.features.pools.decide.steps import DRAIN_MS, MAX_COMING
 from meshswarm.features.pools.leader import keeper as provider
+from meshswarm.features.project_folders import messages as folder_messages
 from meshswarm.features.vitals.leader import MAX_SUBJECTS
 from meshswarm.features.volume_backups.leader import MAX_AT_ONCE
 from meshswarm.formats import placeholders
@@ -285,6 +286,11 @@ LIMITS = {
         Limit("Size of all project files in configs", _size(project_files.MAX_ALL_BYTES), STREAMED),
         Limit(
             "Entries of a project folder in configs", _number(project_files.MAX_ENTRIES), STREAMED
+        ),
+        Limit(
+            "Entries of a writable folder",
+            _number(folder_messages.MAX_ENTRIES),
+            "Its edits are not sent, and `up` says so.",
         ),
     ),
     "The dashboard": (

@@ -22,7 +22,7 @@ from meshswarm.actions.stacks import project
 from meshswarm.actions.stacks.project import look
 from meshswarm.actions.stacks.sops import load_opened
 from meshswarm.compose.convert.build_specs import Build
-from meshswarm.compose.convert.project_files import EntryKind, FolderEntry, without_times
+from meshswarm.compose.convert.project_files import FolderEntry, without_times
 from meshswarm.compose.diagnostics import MAX_TOLD, Report
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Asked, Project, find, variables_of
@@ -157,7 +157,7 @@ def load_folder(
         if faults := [*_unset_variables(loaded), *_uses_of_pwd(loaded)]:
             message = f"{project.files[0].shown} uses a variable or path that the repository lacks"
             raise Invalid(message, details=faults[:MAX_TOLD])
-        warnings = (*_check_folders(files, loaded), *loaded.warnings)
+        _check_folders(files, loaded)
         builds = tuple(_on_disk(files, build) for build in loaded.builds if "@" not in build.image)
         in_order(builds, builds, dockerfile_of)
         directory = files.on_disk(loaded.directory)
@@ -172,7 +172,8 @@ def load_folder(
         raise Invalid(str(error.strerror or error), where=path) from error
     except RecursionError as error:
         raise Invalid("the folders are nested too deeply", where=path) from error
-    return evolve(loaded, builds=builds, directory=directory, warnings=tuple(map(shown, warnings)))
+    warnings = tuple(map(shown, loaded.warnings))
+    return evolve(loaded, builds=builds, directory=directory, warnings=warnings)
 
 
 def _project(files: RepositoryFiles, path: str) -> Project | None:
@@ -249,8 +250,8 @@ def _uses_of_pwd(loaded: Loaded) -> Iterator[str]:
             )
 
 
-def _check_folders(files: RepositoryFiles, loaded: Loaded) -> Iterator[str]:
-    """Check all entries of the mounted folders, and yield a warning for those that fill volumes."""
+def _check_folders(files: RepositoryFiles, loaded: Loaded) -> None:
+    """Check all entries of the mounted folders."""
     for source, use in {
         str(folder_use.mount.source): folder_use for folder_use in loaded.folders
     }.items():
@@ -267,15 +268,6 @@ def _check_folders(files: RepositoryFiles, loaded: Loaded) -> Iterator[str]:
         if not (entries or is_volume):
             hint = "if it is meant to be empty, commit a file `.gitkeep` in it"
             raise Invalid(f"the folder `{source}` is missing", where=use.service, hint=hint)
-        # Git keeps no empty folders, so people put files such as `.gitkeep` into them.
-        names = (
-            posixpath.basename(entry.path) for entry in entries if entry.kind is EntryKind.FILE
-        )
-        if is_volume and any(not name.startswith((".git", ".keep")) for name in names):
-            yield (
-                f"commits that change `{source}` do not reach {use.service}: a writable folder is "
-                "copied into a volume only once. Add `:ro` if the service only reads it"
-            )
 
 
 def _on_disk(files: RepositoryFiles, build: Build) -> Build:

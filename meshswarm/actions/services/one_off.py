@@ -15,6 +15,7 @@ from attrs import evolve
 from meshswarm.actions.checks.colocation import groups_with
 from meshswarm.actions.events import Tell, ignore, info
 from meshswarm.actions.files import put, with_templates
+from meshswarm.actions.folders.sending import send_edits
 from meshswarm.actions.host_paths import bindings_from_compose, locate
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.services import stopping
@@ -22,7 +23,7 @@ from meshswarm.actions.stacks.changes import completed, with_kept_replicas
 from meshswarm.actions.stacks.contents import has_contents
 from meshswarm.actions.stacks.deploy import deploy, with_images
 from meshswarm.actions.stacks.folder_sending import check_folders, with_contents
-from meshswarm.actions.stacks.prepare import Choices, state_for
+from meshswarm.actions.stacks.prepare import Choices, folder_edits, state_for
 from meshswarm.actions.stacks.selection import builds_for, part_of
 from meshswarm.actions.task_selector import running_task
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S, latest_of, views
@@ -92,6 +93,9 @@ async def spec_in_folder(
     built = await with_images(client, loaded, choices, tell)
     part = part_of(with_kept_replicas(view, built), choices.only)
     await check_folders(view, built, part, ignore)
+    edits = await folder_edits(client, view, built, part, choices, tell)
+    # The running tasks see the edits at once, as under Compose. The next deploy replaces them.
+    await send_edits(client, built, [evolve(folder, users=()) for folder in edits], tell)
     resolve = Resolve.ALWAYS if builds_for(loaded, choices.only) else Resolve.CHANGED
     part = await resolved_stack(client, part, resolve, tell)
     (spec,) = (await with_contents(client, view, built, part, tell, sends=True)).services

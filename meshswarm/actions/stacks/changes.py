@@ -1,13 +1,13 @@
 """Describe what a deploy changes in a stack, before or during the deploy. Pure."""
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from attrs import evolve
 
 from meshswarm.actions.checks.network_specs import fitted_stack
 from meshswarm.actions.checks.routes import with_entry
 from meshswarm.actions.stacks.folder_volumes import with_kept_folders
-from meshswarm.actions.stacks.spec_changes import changes_of
+from meshswarm.actions.stacks.spec_changes import SpecChange, changes_of
 from meshswarm.compose.load import Loaded
 from meshswarm.control.services.slots import Slot, slots_of
 from meshswarm.entry.services import tls_secrets
@@ -118,9 +118,14 @@ def project_paths(*views: View) -> dict[str, str]:
     }
 
 
-def spec_changes(before: ServiceSpec, after: ServiceSpec, paths: Mapping[str, str]) -> str:
+def spec_changes(
+    before: ServiceSpec,
+    after: ServiceSpec,
+    paths: Mapping[str, str],
+    edits: Sequence[SpecChange] = (),
+) -> str:
     """Return the differences in one line: `image shop:1 -> shop:2, replicas 3 -> 5`."""
-    changes = changes_of(before, after, paths)
+    changes = changes_of(before, after, paths, edits)
     more = len(changes) - MAX_CHANGES
     return ", ".join(map(str, changes[:MAX_CHANGES])) + (f" and {more} more" if more > 0 else "")
 

@@ -1,14 +1,13 @@
 """Store the contents of a stack's own configs and secrets, or make the commands for a trial."""
 
 import hashlib
-from collections.abc import Sequence
 
-from meshswarm.actions.events import Tell, ignore, info, warning
+from meshswarm.actions.events import Tell, ignore, info
 from meshswarm.actions.files import put, row_of
 from meshswarm.actions.stacks.project import in_words
 from meshswarm.client import Client
 from meshswarm.compose.convert.files import Content
-from meshswarm.compose.convert.project_files import has_same_files, is_same_seed
+from meshswarm.compose.convert.project_files import has_same_files
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, Denied
 from meshswarm.ids import Version
@@ -122,30 +121,11 @@ def _labels(stack: str, file: Content, present: Config | Secret | None) -> dict[
     return {**file.labels, OWNER_LABEL: stack}
 
 
-async def warn_of_kept_files(
-    client: Client, loaded: Loaded, services: Sequence[ServiceSpec], tell: Tell
-) -> None:
-    """Warn of each changed folder whose volume was filled by an earlier deploy.
-
-    Call this before the new files are stored. `services` are those that the deploy proposes.
-    """
-    seeds = {taken.contents[0].name: taken for taken in loaded.taken if taken.form is FileForm.SEED}
-    for service in services:
-        for target, (first, *more) in _filled(service).items():
-            if (seed := seeds.get(first.source)) is None or seed.is_idle:
-                continue
-            pieces = [await _pinned(client, use) for use in (first, *more)]
-            pinned = b"".join(filter(None, pieces))
-            if None in pieces or is_same_seed(
-                pinned, b"".join(content.data for content in seed.contents)
-            ):
-                continue
-            text = (
-                f"{service.name} does not get the changes in {seed.path}: {target} is a volume, "
-                "which was filled once. Write `:ro` behind the mount if the service only reads it, "
-                f"or copy them: `meshswarm cp {seed.path}/FILE {service.name}:{target}`"
-            )
-            tell(warning(text))
+async def pinned_seed(client: Client, spec: ServiceSpec, volume: str) -> bytes | None:
+    """Return the archive with which the service fills a volume; None if that is not known."""
+    target = next(mount.target for mount in spec.task.mounts if mount.source == volume)
+    pieces = [await _pinned(client, use) for use in spec.task.files if use.target == target]
+    return b"".join(filter(None, pieces)) if pieces and None not in pieces else None
 
 
 async def _pinned(client: Client, use: FileUse) -> bytes | None:
@@ -158,14 +138,3 @@ async def _pinned(client: Client, use: FileUse) -> bytes | None:
     except Denied:  # a key that may only view sees no earlier contents
         return None
     return kept.data if isinstance(kept, KeptFile) else None
-
-
-def _filled(service: ServiceSpec) -> dict[str, list[FileUse]]:
-    """Return the pieces with which an earlier deploy has filled each of the service's volumes.
-
-    Leave out volumes that the service only reads: another service has them too and may write them.
-    """
-    files = [use for use in service.task.files if use.version]
-    volumes = {use.target for use in files if use.form is FileForm.SEED}
-    volumes -= {mount.target for mount in service.task.mounts if mount.read_only}
-    return {target: [use for use in files if use.target == target] for target in sorted(volumes)}

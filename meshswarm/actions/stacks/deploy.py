@@ -1,6 +1,6 @@
 """Deploy a stack: build its images, prepare and propose it, and wait until it runs."""
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from attrs import Factory, evolve, frozen
@@ -26,7 +26,10 @@ from meshswarm.actions.events import (
     info,
     note,
     warn,
+    warning,
 )
+from meshswarm.actions.folders.comparing import FolderEdits
+from meshswarm.actions.folders.sending import edits_sent, planned_changes, take_back, with_versions
 from meshswarm.actions.registries import resolving
 from meshswarm.actions.registries.deploying import resolved_stack, take_logins, tell_of_digests
 from meshswarm.actions.registries.pins import present_digest, with_digests
@@ -43,7 +46,15 @@ from meshswarm.actions.stacks.folder import check_project, note_project
 from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.folder_volumes import new_volumes, nodes_running_on, whereabouts
 from meshswarm.actions.stacks.prefetch import fetch_images, prefetch_images
-from meshswarm.actions.stacks.prepare import USUAL, Choices, check_data, in_part, prepare, state_for
+from meshswarm.actions.stacks.prepare import (
+    USUAL,
+    Choices,
+    check_data,
+    folder_edits,
+    in_part,
+    prepare,
+    state_for,
+)
 from meshswarm.actions.stacks.report import APPLIED_TABLES, DeployRecorder, DeployReport
 from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import builds_for, part_of, with_rest
@@ -57,7 +68,7 @@ from meshswarm.actions.waiting.wait import TABLES, WAIT_S, change_accepted, wait
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.entry.services import tls_secrets
-from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.errors import MeshswarmError, RolledBack, Unavailable
 from meshswarm.formats.wording import listed
 from meshswarm.model.file import FileKind
 from meshswarm.model.image import ProjectPath, familiar
@@ -66,6 +77,7 @@ from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.commands import ScaleService
+from meshswarm.store.lookups.stack_revisions import migrations_of
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.backups.rehearsing import rehearse
@@ -82,6 +94,8 @@ class Submitted:
     """The services whose file leaves the number of replicas as it is."""
     folders: Mapping[str, ProjectPath] = Factory(dict)
     """The folders of the project whose volumes no task had used, by these volumes."""
+    edits: Sequence[FolderEdits] = ()
+    """The edits of writable folders that their volumes have got."""
     guarded: StackRevision | None = None
     """The new revision, if the cluster rolls the stack back when it fails."""
     revision: int = 0
@@ -137,6 +151,9 @@ async def rehearse_only(client: Client, loaded: Loaded, choices: Choices, *, tel
     loaded, choices = await _built(client, loaded, choices, tell, WAIT_S)
     before = await state_for(client, loaded)
     spec, _ = await prepare(client, before, loaded, choices, ignore)  # the plan had its warnings
+    _rehearsal_with(
+        await folder_edits(client, before, loaded, spec, choices, ignore), spec, True, tell
+    )
     _, spec = await _fetched(client, before, loaded, spec, choices, WAIT_S, tell)
     await rehearse(client, spec, loaded.files, tell, wanted=True, always=True)
 
@@ -174,8 +191,12 @@ async def submit(
     """
     before = await state_for(client, loaded)
     spec, bindings = await prepare(client, before, loaded, choices, tell)
+    edits = await folder_edits(client, before, loaded, spec, choices, tell)
+    spec = with_versions(spec, loaded, edits)
+    choices = evolve(choices, recreated={*choices.recreated, *planned_changes(edits)})
     part, spec = await _fetched(client, before, loaded, spec, choices, fetch_s, tell)
-    await rehearse(client, spec, loaded.files, tell, wanted=choices.rehearsal_of(loaded))
+    wanted = _rehearsal_with(edits, spec, choices.rehearsal_of(loaded), tell)
+    await rehearse(client, spec, loaded.files, tell, wanted=wanted)
     for line in _removals(effect_of(before, specs_of(spec), spec.name).removed, loaded.left_out):
         tell(info(line))
     put = await revisions.put_command(client, before, loaded, spec, choices, tell)
@@ -188,8 +209,9 @@ async def submit(
     put = evolve(put, recreated=tuple(recreated))
     warn(tell, sorted(set(left_behind(before, spec.name, versions))))
     await _foresee(client, before, spec, choices, tell)
-    tell(Proposing())
-    effects = (await client.propose(put)).effects
+    async with edits_sent(client, loaded, edits, tell):
+        tell(Proposing())
+        effects = (await client.propose(put)).effects
     with change_accepted():
         for scaling in _woken(before, part):
             await client.propose(scaling)
@@ -215,9 +237,23 @@ async def submit(
         without_replicas=loaded.without_replicas,
         folders=new_volumes(before, loaded, spec),
         released=tuple(released(before, after, (service.name for service in part.services))),
+        edits=edits,
         guarded=guarded,
         revision=revisions.number_of(after, spec.name),
     )
+
+
+def _rehearsal_with(
+    edits: Sequence[FolderEdits], spec: StackSpec, wanted: bool | None, tell: Tell
+) -> bool | None:
+    """Return the choice for `rehearse`. A copy of the data lacks the edits of writable folders."""
+    folders = listed([str(folder.folder) for folder in edits if folder.changes])
+    if folders and wanted:
+        tell(warning(f"the rehearsal runs without the edits in {folders}"))
+    elif folders and wanted is None and migrations_of(spec):
+        tell(note(f"the release is not rehearsed: a copy of the data lacks the edits in {folders}"))
+        return False
+    return wanted
 
 
 async def _fetched(
@@ -310,6 +346,8 @@ async def _await_stack(client: Client, stack: Submitted, wait_s: float, tell: Te
         async with revisions.following_rollback(client, stack.guarded, wait_s, tell):
             await wait(client, goal, wait_s, tell)
     except MeshswarmError as error:
+        if isinstance(error, RolledBack):
+            await take_back(client, stack.edits, tell)
         await revisions.name_successor(client, error, spec.name, stack.revision)
         await revisions.add_rollback_hint(client, error, spec.name, stack.revision, goal)
         view = await client.read(*TABLES)

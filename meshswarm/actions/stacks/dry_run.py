@@ -9,6 +9,7 @@ from meshswarm.actions.builds.choice import foretell_builds
 from meshswarm.actions.checks.after import warn_of_displaced, warn_of_full_standbys, warn_of_names
 from meshswarm.actions.checks.before import check_rights
 from meshswarm.actions.events import Effects, Recorder, Tell, ignore, note
+from meshswarm.actions.folders.sending import planned_changes, with_versions
 from meshswarm.actions.host_paths import with_bindings
 from meshswarm.actions.stacks.changes import (
     project_paths,
@@ -19,10 +20,17 @@ from meshswarm.actions.stacks.changes import (
 from meshswarm.actions.stacks.contents import sealed_again, trial_commands
 from meshswarm.actions.stacks.folder import check_project
 from meshswarm.actions.stacks.folder_sending import with_contents
-from meshswarm.actions.stacks.folder_volumes import present_specs
+from meshswarm.actions.stacks.folder_volumes import folder_volumes, holders_of, present_specs
 from meshswarm.actions.stacks.moving_in import find_old
 from meshswarm.actions.stacks.prefetch import changed_specs, refuse_missing_images
-from meshswarm.actions.stacks.prepare import USUAL, Choices, check_data, in_part, prepare
+from meshswarm.actions.stacks.prepare import (
+    USUAL,
+    Choices,
+    check_data,
+    folder_edits,
+    in_part,
+    prepare,
+)
 from meshswarm.actions.stacks.same_images import with_kept_digests
 from meshswarm.actions.stacks.selection import part_of, with_rest
 from meshswarm.actions.stacks.spec_changes import SpecChange, changes_of
@@ -137,11 +145,12 @@ def plan_of(
     effects: Sequence[tuple[str, str]],
     forecasts: Mapping[str, ServiceForecast],
     rebuilt: Collection[str] = (),
+    edited: Mapping[str, Sequence[SpecChange]] = frozendict(),
 ) -> StackPlan:
     """Return the plan.
 
     `after` is the view with the new stack, and `effects` are the changes in it. The services and
-    jobs in `rebuilt` get an image from changed sources.
+    jobs in `rebuilt` get an image from changed sources. `edited` has their files of folders.
     """
     changed = [
         (name, effect)
@@ -151,7 +160,15 @@ def plan_of(
     return StackPlan(
         stack=stack,
         services=tuple(
-            _service(name, effect, before, after, forecasts.get(name), name in rebuilt)
+            _service(
+                name,
+                effect,
+                before,
+                after,
+                forecasts.get(name),
+                name in rebuilt,
+                edited.get(name, ()),
+            )
             for name, effect in changed
         ),
         unchanged=len(effects) - len(changed),
@@ -165,6 +182,7 @@ def _service(
     after: View,
     forecast: ServiceForecast | None,
     is_rebuilt: bool,
+    edits: Sequence[SpecChange],
 ) -> PlannedService:
     action = ACTIONS.get(effect, "change")
     old, new = before.service_named(name), after.service_named(name)
@@ -173,9 +191,13 @@ def _service(
     renewed = (CERTIFICATE,) if renews_certificate(before, after, name) else ()
     if old is None or new is None:
         secret = (SECRET,) if renews_job_secret(before, after, name) else ()
-        return PlannedService(name=name, action=action, changes=sources + secret, tasks=tasks)
+        return PlannedService(
+            name=name, action=action, changes=(*sources, *secret, *edits), tasks=tasks
+        )
     replaced = _replaced(before, old, new, is_rebuilt)
-    changes = sources + renewed + changes_of(old.spec, new.spec, project_paths(before, after))
+    changes = (
+        sources + renewed + changes_of(old.spec, new.spec, project_paths(before, after), edits)
+    )
     return PlannedService(
         name=name,
         action=action,
@@ -246,6 +268,8 @@ class Planned:
     """The services of the stack as the deploy would leave them."""
     rebuilt: frozenset[str] = frozenset()
     """The services and jobs whose image would be built from changed sources."""
+    edited: Mapping[str, tuple[SpecChange, ...]] = Factory(dict)
+    """The files of writable folders that each service and job would get."""
     before: View = View()
     after: View = View()
 
@@ -292,7 +316,8 @@ async def dry_run(
         loaded = protected(view, loaded, tell)
         loaded, choices = await in_part(client, loaded, choices, tell)
         stack, bindings = await prepare(client, view, loaded, choices, tell)
-        part = part_of(stack, choices.only)
+        edits = await folder_edits(client, view, loaded, stack, choices, tell)
+        part = with_versions(part_of(stack, choices.only), loaded, edits)
         part = await with_contents(client, view, loaded, part, tell, sends=False)
         part = await with_kept_digests(client, view, part, None, ignore)
         part = await with_completed_kept(client, view, loaded, part)
@@ -301,16 +326,10 @@ async def dry_run(
         files = [*trial_commands(view, loaded), *await sealed_again(client, view, loaded)]
     except (Conflict, Invalid) as error:
         return Planned(refused=error)
-    for service in stack.services:
-        if (streamed([service]) or database_of(service.task) == POSTGRES) and has_moved_tag(
-            view, service, view.images
-        ):
-            tell(note(f"{service.name} keeps its image if the new one has another glibc"))
-    commands = (*files, *bindings, PutStack(spec=stack))
-    own = (
-        command for command in commands if not isinstance(command, PutSecretsKey)
-    )  # a manager adds that
-    await check_rights(client, *own, is_plan=True)
+    _tell_of_kept_images(view, stack.services, tell)
+    edited = planned_changes(edits)
+    commands = (*files, *bindings, PutStack(spec=stack, recreated=tuple(edited)))
+    await _check_own_rights(client, commands)
     effects: Effects = ()
     for command in commands:
         applied = apply_command(evolve(after, index=Index(after.index + 1)), command)
@@ -322,14 +341,18 @@ async def dry_run(
     await refuse_missing_images(client, view, [] if choices.resolve is Resolve.NEVER else pulled)
     rebuilt = {spec.name for spec in specs_of(stack) if familiar(spec.task.image or "") in images}
     rebuilt -= {name for name, effect in effects if effect == "created"}
-    updated = rebuilt | {x.name for x in stack.services if renews_certificate(view, after, x.name)}
+    updated = {*rebuilt, *edited.keys() & view.service_ids.keys()} | {
+        x.name for x in stack.services if renews_certificate(view, after, x.name)
+    }
     effects = tuple((name, "updated" if name in updated else effect) for name, effect in effects)
     changed = [(name, effect) for name, effect in effects if effect != "unchanged"]
     return Planned(
         changes={
-            name: _change(view, after, name, name in rebuilt) or effect for name, effect in changed
+            name: _change(view, after, name, name in rebuilt, edited.get(name, ())) or effect
+            for name, effect in changed
         },
         rebuilt=frozenset(rebuilt),
+        edited=edited,
         unchanged=len(effects) - len(changed),
         commands=commands,
         effects=effects,
@@ -337,6 +360,19 @@ async def dry_run(
         before=view,
         after=after,
     )
+
+
+async def _check_own_rights(client: Client, commands: Sequence[Command]) -> None:
+    """Check the client's rights for the commands, except for those that a manager adds."""
+    own = (command for command in commands if not isinstance(command, PutSecretsKey))
+    await check_rights(client, *own, is_plan=True)
+
+
+def _tell_of_kept_images(view: View, services: Sequence[ServiceSpec], tell: Tell) -> None:
+    for service in services:
+        is_postgres = streamed([service]) or database_of(service.task) == POSTGRES
+        if is_postgres and has_moved_tag(view, service, view.images):
+            tell(note(f"{service.name} keeps its image if the new one has another glibc"))
 
 
 def _refuse_hidden_values(client: Client, view: View, loaded: Loaded) -> None:
@@ -348,19 +384,23 @@ def _refuse_hidden_values(client: Client, view: View, loaded: Loaded) -> None:
     hidden = {
         "variables": any(spec.task.environment for spec in present),
         "secrets": loaded.spec.secrets,
-        "mounted files": loaded.taken,
+        "mounted files": loaded.taken or loaded.writable,
     }
-    if present and (kinds := [kind for kind, found in hidden.items() if found]):
+    has_data = not holders_of(view).keys().isdisjoint(folder_volumes(loaded, loaded.spec))
+    if (present or has_data) and (kinds := [kind for kind, found in hidden.items() if found]):
         raise Denied(
             f"the role `view` cannot compare the {listed(kinds)} of stack {stack} with the file",
             hint=f"plan with a key that may deploy it: `meshswarm client add NAME --stack {stack}`",
         )
 
 
-def _change(before: View, after: View, name: str, is_rebuilt: bool) -> str:
+def _change(
+    before: View, after: View, name: str, is_rebuilt: bool, edits: Sequence[SpecChange]
+) -> str:
     """Return the changes in the service's spec, or "" if the service is new, removed or a job."""
     old, new = before.service_named(name), after.service_named(name)
-    text = spec_changes(old.spec, new.spec, project_paths(before, after)) if old and new else ""
+    paths = project_paths(before, after)
+    text = spec_changes(old.spec, new.spec, paths, edits) if old and new else ""
     return ", ".join(filter(None, (str(SOURCES) if is_rebuilt else "", text)))
 
 
@@ -401,7 +441,13 @@ async def plan(
     for notice in foretell(found.before, stack, found.started, choices.rehearsal_of(loaded)):
         record(notice)
     changes = plan_of(
-        loaded.spec.name, found.before, found.after, found.effects, by_name, found.rebuilt
+        loaded.spec.name,
+        found.before,
+        found.after,
+        found.effects,
+        by_name,
+        found.rebuilt,
+        found.edited,
     )
     commands = found.commands if found.changes else ()
     verdicts = await verdicts_of(client, found.before, [loaded.spec.name], commands=commands)

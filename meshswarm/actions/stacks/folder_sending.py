@@ -14,7 +14,6 @@ from typing import cast
 
 from attrs import evolve
 
-from meshswarm.actions.checks.colocation import names_in
 from meshswarm.actions.events import Tell, info, note, warn, warning
 from meshswarm.actions.images.delivery import Delivery, keepers_for
 from meshswarm.actions.images.scope import scope_of
@@ -72,18 +71,9 @@ async def check_folders(
     for (kind, _), archive in due.items():
         total = await asyncio.to_thread(archive.size)
         if kind is MountKind.VOLUME:
-            tell(info(f"{archive.name} ({size(total)}) is copied to the cluster once"))
-    large = {mount.source for mount in mounts_in(loaded.spec) if mount.content}
+            tell(info(f"{archive.name} ({size(total)}) is copied to the cluster"))
     for volume, folder in volumes.items():
-        text = whereabouts(volume, folder, holders.get(volume, ()))
-        is_left = volume in holders and volume in large
-        tell(note(f"{text}, and is not sent" if is_left else text))
-        if volume in holders and not names_in(view, stack.name):
-            kept = (
-                f"if {folder} has changed since an earlier deploy copied it, the stack does not "
-                "get those changes"
-            )
-            tell(warning(kept))
+        tell(note(whereabouts(volume, folder, holders.get(volume, ()))))
 
 
 async def with_contents(

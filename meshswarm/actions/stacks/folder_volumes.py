@@ -20,7 +20,7 @@ from meshswarm.model.given_names import with_kept_names
 from meshswarm.model.image import ProjectPath
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
-from meshswarm.model.volume import UNSENT, Mount, MountKind
+from meshswarm.model.volume import SENT_LABEL, UNSENT, Mount, MountKind
 from meshswarm.reports.wording import node_name
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import View
@@ -49,12 +49,22 @@ def with_kept_folders(view: View, loaded: Loaded) -> StackSpec:
     def kept(spec: ServiceSpec) -> ServiceSpec:
         if (present := view.service_named(spec.name)) is not None:
             spec = with_kept_data(spec, present.spec, _kept_paths(loaded, spec), holders)
+            spec = _with_kept_versions(spec, present.spec)
             spec = with_kept_names(spec, present.spec)
         mounts = tuple(map(with_content, spec.task.mounts))
         return evolve(spec, task=evolve(spec.task, mounts=mounts))
 
     return with_services(
         with_shared_folders(loaded.spec, loaded.folders, _known(view, loaded)), kept
+    )
+
+
+def _with_kept_versions(spec: ServiceSpec, present: ServiceSpec) -> ServiceSpec:
+    """Return the spec with the versions of folders that it has now. Only a deploy sends edits."""
+    keys = {f"{SENT_LABEL}{mount.source}" for mount in spec.task.mounts}
+    kept = {key: mark for key, mark in present.task.labels.items() if key in keys}
+    return (
+        evolve(spec, task=evolve(spec.task, labels={**spec.task.labels, **kept})) if kept else spec
     )
 
 
@@ -66,8 +76,8 @@ def with_kept_data(
 ) -> ServiceSpec:
     """Return the new spec, but with the present mounts of all paths that services may write.
 
-    A mounted path of the host stays mounted. A volume keeps its initial content: newer content of
-    the project does not change the service, except a large one for a volume that is not `filled`.
+    A mounted path of the host stays mounted. A volume keeps the archive that fills it, except a
+    large one for a volume that is not `filled`. Edits reach the volume by `actions.folders`.
     """
     for folder in writable:
         if folder.service != spec.name:
@@ -163,7 +173,7 @@ def whereabouts(volume: str, folder: ProjectPath, nodes: Collection[str]) -> str
     where = f"lies in the volume {volume} on {listed(sorted(nodes))}"
     if not nodes:
         where = f"will lie in the volume {volume}, on the node that runs its service"
-    return f"the data of {folder} {where}; the folder on this host stays as it is"
+    return f"the data of {folder} {where}; the app's writes do not reach this host"
 
 
 def warnings_of_parts(view: View, loaded: Loaded) -> Iterator[str]:

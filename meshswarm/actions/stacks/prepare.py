@@ -16,13 +16,13 @@ from meshswarm.actions.checks.routes import check_certificates
 from meshswarm.actions.checks.volume_groups import check_standby
 from meshswarm.actions.events import Tell, ignore, note, warn
 from meshswarm.actions.files import with_templates
+from meshswarm.actions.folders.comparing import Comparison, FolderEdits, compare_folders
 from meshswarm.actions.host_paths import bindings_from_compose, locate, with_bindings
 from meshswarm.actions.images.engine_check import check_engines
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.stacks.changes import removed_by, with_kept_replicas
-from meshswarm.actions.stacks.contents import warn_of_kept_files
 from meshswarm.actions.stacks.folder_sending import check_folders
-from meshswarm.actions.stacks.selection import narrowed
+from meshswarm.actions.stacks.selection import narrowed, part_of
 from meshswarm.actions.standby.protection import protected
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
@@ -32,6 +32,7 @@ from meshswarm.model.file import FileKind
 from meshswarm.model.image import familiar
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec, specs_of
+from meshswarm.model.volume import OnConflict
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import Command, PutStack
 from meshswarm.store.lookups.volumes import second_writers
@@ -69,6 +70,8 @@ class Choices:
     """Whether the stack's volumes with a standby get a snapshot before its tasks change."""
     accepts_database_changes: bool = False
     """Whether a change that a database would ignore or refuse causes only a warning."""
+    on_conflict: OnConflict = OnConflict.REFUSE
+    """The fate of an edited file of a writable folder that the app has changed too."""
     rehearses: bool | None = None
     """Whether the release first runs on a copy of the data; None as the file says."""
     only: Collection[str] = ()
@@ -139,7 +142,6 @@ async def prepare(
     inherited = [] if choices.moves_in else await bindings_from_compose(client, view, stack, tell)
     view = with_bindings(view, inherited)
     await check_folders(view, loaded, stack, tell, writers_stop=choices.moves_in)
-    await warn_of_kept_files(client, loaded, stack.services, tell)
     located = await locate(
         client, view, specs_of(stack), names_in(view, stack.name), tell, moves_in=choices.moves_in
     )
@@ -159,6 +161,21 @@ async def prepare(
         client, stack, loaded, choices.rebuild, tell, asks_own=choices.project is not None
     )
     return stack, (*inherited, *located.commands)
+
+
+async def folder_edits(
+    client: Client, view: View, loaded: Loaded, stack: StackSpec, choices: Choices, tell: Tell
+) -> list[FolderEdits]:
+    """Call `compare_folders` for the services that a deploy changes."""
+    comparison = Comparison(
+        client=client,
+        view=view,
+        loaded=loaded,
+        tell=tell,
+        choice=choices.on_conflict,
+        is_commit=bool(choices.git_attempt),
+    )
+    return await compare_folders(comparison, part_of(stack, choices.only))
 
 
 async def check_data(

@@ -3,7 +3,7 @@
 import json
 import re
 import shlex
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import attrs
@@ -13,7 +13,7 @@ from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.image import short
 from meshswarm.model.job import JobSpec
 from meshswarm.model.service import ServiceSpec
-from meshswarm.model.volume import MountKind
+from meshswarm.model.volume import SENT_LABEL, MountKind
 from meshswarm.model.volume_group import PROTECTION, StandbyPolicy
 from meshswarm.reports.plain import plain
 
@@ -61,11 +61,14 @@ class SpecChange:
 
 
 def changes_of(
-    before: ServiceSpec | JobSpec, after: ServiceSpec | JobSpec, paths: Mapping[str, str]
+    before: ServiceSpec | JobSpec,
+    after: ServiceSpec | JobSpec,
+    paths: Mapping[str, str],
+    edits: Sequence[SpecChange] = (),
 ) -> tuple[SpecChange, ...]:
     """Return every value that differs between two versions of a service or job.
 
-    `paths` is the result of `project_paths`.
+    `paths` is the result of `project_paths`. `edits` take the place of the versions of folders.
     """
     old: dict[Path, object] = {}
     new: dict[Path, object] = {}
@@ -73,7 +76,12 @@ def changes_of(
         old |= _values(was, path, paths)
         new |= _values(now, path, paths)
     keys = [key for key in {**old, **new} if old.get(key) != new.get(key)]
-    return tuple(_change(key, old.get(key), new.get(key)) for key in keys)
+    keys = [key for key in keys if not (edits and _is_version(key))]
+    return (*(_change(key, old.get(key), new.get(key)) for key in keys), *edits)
+
+
+def _is_version(path: Path) -> bool:
+    return path[:2] == ("task", "labels") and path[-1].startswith(SENT_LABEL)
 
 
 def _differing(before: object, after: object, path: Path = ()) -> Iterator[tuple[Path, Any, Any]]:
@@ -159,6 +167,8 @@ def _change(path: Path, old: object, new: object) -> SpecChange:
     match path:
         case ("task", "environment", name):
             return SpecChange(field=f"environment {name}", verb=verb)
+        case (*_, name) if _is_version(path):
+            return SpecChange(field=f"the files in {name.removeprefix(SENT_LABEL)}", verb="changed")
         case (first, name) if first == FILES:
             return SpecChange(field=name, verb=verb)
         case ("standby", "allows_loss"):

@@ -7,6 +7,7 @@ from contextlib import suppress
 from attrs import Factory, define, evolve
 
 from meshswarm.actions.events import Accepted, Effects, Tell, ignore, info, warn, warning
+from meshswarm.actions.folders.record import drop_record
 from meshswarm.actions.services.names import volume_name
 from meshswarm.actions.volumes.sights import on_each
 from meshswarm.client import Client
@@ -112,6 +113,7 @@ async def remove(
         # If a new task has the name by now, its slot must stay bound to the new data.
         with suppress(Conflict, NotFound):
             await client.propose(ForgetVolumes(node_id=node.id, names=names, if_unused=True))
+    await drop_record(client, item.id)
     if row is not None and row.names != (item.id,):
         tell(info(f"snapshots keep {item.id} until the other volumes of its group are removed"))
     elif row is not None and (lost := copies_in_words(view, row)):

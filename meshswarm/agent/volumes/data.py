@@ -79,24 +79,24 @@ class VolumeData:
 
     async def own_names(self) -> list[str]:
         """Return the volumes that this node has created; none if it has no engine."""
-        return [] if self._host is None else await self._call((await self._engine()).own_volumes)
+        return [] if self._host is None else await self._call((await self.engine()).own_volumes)
 
     async def unnamed_of(self, service_id: ServiceId) -> dict[str, str]:
         """Return the unnamed volumes of the service's first slot, by their mount targets."""
-        return await self._call((await self._engine()).unnamed_of, service_id)
+        return await self._call((await self.engine()).unnamed_of, service_id)
 
     async def labels(self, name: str) -> dict[str, str] | None:
         """Return the volume's labels; None if there is no such volume."""
-        found = await self._call((await self._engine()).volume, name)
+        found = await self._call((await self.engine()).volume, name)
         return None if found is None else dict(found.get("Labels") or {})
 
     async def create(self, name: str, labels: Mapping[str, str]) -> None:
         """Create a volume, unless it exists."""
-        await self._call((await self._engine()).make_volume, name, labels)
+        await self._call((await self.engine()).make_volume, name, labels)
 
     async def remove(self, name: str) -> None:
         """Remove a volume, if it exists, and the ended containers of tasks that mount it."""
-        engine = await self._engine()
+        engine = await self.engine()
         for container in await self.check_unused(name):
             await self._call(engine.remove_ended, container)
         self._warn_readers(name)
@@ -121,11 +121,11 @@ class VolumeData:
 
     async def create_own(self, name: str) -> None:
         """Create a volume with this node's labels, which allow pruning it."""
-        await self.create(name, (await self._engine()).own_labels)
+        await self.create(name, (await self.engine()).own_labels)
 
     async def create_retained(self, name: str) -> None:
         """Create the volume for data that a restore replaces, which Docker's `prune` must spare."""
-        engine = await self._engine()
+        engine = await self.engine()
         options = folders.unprunable_options(self._root, name) if self._root else None
         await self._call(engine.make_volume, name, engine.own_labels, options)
 
@@ -135,7 +135,7 @@ class VolumeData:
         :raises Conflict: if another container mounts it.
         :raises Unavailable: if one of the tasks runs, unless they `may_run`.
         """
-        engine = await self._engine()
+        engine = await self.engine()
         return await self._call(engine.tasks_mounting, name, may_run)
 
     async def check_plain(self, name: str) -> None:
@@ -153,7 +153,7 @@ class VolumeData:
 
     async def former_pool(self, name: str) -> Path | None:
         """Return the pool that the volume shows, if an earlier cluster on this host has left it."""
-        found = await self._call((await self._engine()).volume, name)
+        found = await self._call((await self.engine()).volume, name)
         if found is None or (folder := folders.in_group(found)) is None:
             return None
         pool = folder.parents[4]
@@ -166,7 +166,7 @@ class VolumeData:
 
     async def free_bytes(self) -> int | None:
         """Return the free bytes for volumes; None if only the engine can reach their folder."""
-        await self._engine()
+        await self.engine()
         return (await self._call(shutil.disk_usage, self._root)).free if self._root else None
 
     @asynccontextmanager
@@ -178,7 +178,7 @@ class VolumeData:
         With `is_still`, a file that is seen to change is an error too. A `Path` names a folder
         in place of a volume. With `paths`, the archive has only these files and folders.
         """
-        engine, folder = await self._engine(), await self._folder(name)
+        engine, folder = await self.engine(), await self._folder(name)
         pack = partial(engine.pack, str(name))
         if folder is not None:
             pack = partial(folders.pack, folder, is_still, paths=paths)
@@ -199,7 +199,7 @@ class VolumeData:
 
     async def write(self, name: str | Path, pieces: AsyncIterable[bytes]) -> None:
         """Unpack an archive into an empty volume, and wait until the data is on the disk."""
-        engine, folder = await self._engine(), await self._folder(name)
+        engine, folder = await self.engine(), await self._folder(name)
 
         def unpack(source: socket.socket) -> None:
             if folder is not None:
@@ -297,7 +297,7 @@ class VolumeData:
                 await done
 
     async def _inspect(self, name: str) -> dict[str, Any]:
-        found = await self._call((await self._engine()).volume, name)
+        found = await self._call((await self.engine()).volume, name)
         if found is None:
             raise NotFound(f"{self.node_name} has no volume {name}", hint="meshswarm volume ls")
         return found
@@ -309,7 +309,8 @@ class VolumeData:
         is_reachable = self._root and folders.is_plain(found)
         return Path(found["Mountpoint"]) if is_reachable else folders.in_group(found)
 
-    async def _engine(self) -> VolumeEngine:
+    async def engine(self) -> VolumeEngine:
+        """Return the connection to the engine, whose calls block."""
         async with self._connecting:
             if self._connected is None:
                 self._connected = await self._call(self._connect)

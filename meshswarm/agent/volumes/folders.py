@@ -70,6 +70,13 @@ def in_group(volume: Mapping[str, Any]) -> Path | None:
     return Path(found[0]) if found and is_shown else None
 
 
+def edits_of(folder: Path) -> Path:
+    """Return the place for the files that edits have replaced in a volume. No container sees it."""
+    if _IN_GROUP.fullmatch(str(folder)):
+        return folder.parents[1] / "edits" / folder.name
+    return folder.with_name("meshswarm-edits")
+
+
 def is_possible() -> bool:
     """Return whether this process may give files to any owner, and the host has GNU tar."""
     if os.geteuid() != 0 or shutil.which("tar") is None:

@@ -22,6 +22,7 @@ from meshswarm.cli.stacks.deploy import DryRun, NoSnapshot, Replace, show_change
 from meshswarm.cli.stacks.ending import refusals_reported, reported
 from meshswarm.cli.stacks.project import (
     BuildOn,
+    Conflicts,
     EnvFiles,
     Files,
     Message,
@@ -54,6 +55,7 @@ from meshswarm.features.compose_projects.decide import OldProject
 from meshswarm.model.build import Recipe
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec
+from meshswarm.model.volume import OnConflict
 
 EARLIER_LINES = 100
 """How many earlier lines of each task `up` prints before it follows the logs."""
@@ -139,6 +141,7 @@ def up(
     no_color: NoColor = False,
     no_prefix: NoPrefix = False,
     accepts_database_changes: AcceptDatabase = False,
+    on_conflict: Conflicts = OnConflict.REFUSE,
     rehearse: Rehearse = None,
     renew: Renew = False,
     reuse: Reuse = None,
@@ -151,12 +154,11 @@ def up(
 
     Example: `meshswarm up -d`, `meshswarm up -d --build web`
     """
-    options, rebuild = options_of(ctx, output), rebuild_of(build, build_on)
+    options, rebuild = _options_of(ctx, output, no_color=no_color), rebuild_of(build, build_on)
     _refuse_part(services, removes=remove_orphans or replace, reuses=bool(reuse))
     with refusals_reported(options, is_deploy=not dry_run):
         project = find_project(None, files, name, profiles, env_files)
-        loaded, only = _load(options, project, services or (), with_needed=not no_deps)
-        loaded = scaled(loaded, [split_count(x, "SERVICE=N", "--scale") for x in scale or ()])
+        loaded, only = _load(options, project, services or (), scale, with_needed=not no_deps)
     loaded = _with_volumes(loaded, _named(loaded.spec, services) if renew else (), reuse or ())
     choices = Choices(
         project=project,
@@ -173,13 +175,18 @@ def up(
         rollback_on_failure=rollback_on_failure,
         with_snapshots=not no_snapshot,
         accepts_database_changes=accepts_database_changes,
+        on_conflict=on_conflict,
         rehearses=rehearse,
     )
     if dry_run:
         return show_changes(options, loaded, choices)
-    options = evolve(options, color=When.NEVER) if no_color else options
     _deploy(options, loaded, choices, None if no_wait else timeout, yes=yes)
     return None if detach or no_wait else _follow(options, part_of(loaded.spec, only), no_prefix)
+
+
+def _options_of(ctx: typer.Context, output: Format | None, *, no_color: bool) -> Options:
+    options = options_of(ctx, output)
+    return evolve(options, color=When.NEVER) if no_color else options
 
 
 def _refuse_part(services: Sequence[str] | None, *, removes: bool, reuses: bool) -> None:
@@ -304,11 +311,17 @@ def pull(
 
 
 def _load(
-    options: Options, project: Project, names: Sequence[str], *, with_needed: bool = False
+    options: Options,
+    project: Project,
+    names: Sequence[str],
+    scale: Sequence[str] | None = None,
+    *,
+    with_needed: bool = False,
 ) -> tuple[Loaded, frozenset[str]]:
     """Return the project and the chosen services. A named service needs no `--profile`."""
     loaded = load_with(project, names)
     warn(options.on_notice, loaded.warnings)
+    loaded = scaled(loaded, [split_count(x, "SERVICE=N", "--scale") for x in scale or ()])
     return loaded, selected(loaded.spec, names, with_needed=with_needed)
 
 

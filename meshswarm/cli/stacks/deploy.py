@@ -12,6 +12,7 @@ from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.stacks.ending import refusals_reported, reported
 from meshswarm.cli.stacks.project import (
     BuildOn,
+    Conflicts,
     EnvFiles,
     File,
     Files,
@@ -40,6 +41,7 @@ from meshswarm.compose.load import Loaded
 from meshswarm.errors import NotFound, Unavailable
 from meshswarm.formats.wording import count
 from meshswarm.model.resolve import Resolve
+from meshswarm.model.volume import OnConflict
 from meshswarm.reports.plain import plain
 lazy from meshswarm.actions.stacks.dry_run import Planned
 lazy from meshswarm.actions.stacks.dry_run import dry_run as try_out
@@ -92,6 +94,7 @@ def deploy(
     rollback_on_failure: RollbackOnFailure = None,
     no_snapshot: NoSnapshot = False,
     accepts_database_changes: AcceptDatabase = False,
+    on_conflict: Conflicts = OnConflict.REFUSE,
     rehearse: Rehearse = None,
 ) -> None:
     """Deploy a Compose file, and wait until its services run.
@@ -119,6 +122,7 @@ def deploy(
         rollback_on_failure=rollback_on_failure,
         with_snapshots=not no_snapshot,
         accepts_database_changes=accepts_database_changes,
+        on_conflict=on_conflict,
         rehearses=rehearse,
     )
     if dry_run:

@@ -7,11 +7,13 @@ from typing import Annotated, cast
 import typer
 
 from meshswarm.actions.stacks.deploy import rehearse_only
+from meshswarm.actions.stacks.dry_run import Plan
 from meshswarm.actions.stacks.dry_run import plan as plan_stack
 from meshswarm.actions.stacks.prepare import Choices
 from meshswarm.actions.stacks.project import find_project, load
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.stacks.project import (
+    Conflicts,
     EnvFiles,
     File,
     Files,
@@ -21,10 +23,11 @@ from meshswarm.cli.stacks.project import (
     ResolveImage,
 )
 from meshswarm.cli.terminal.messages import say_wrapped
-from meshswarm.cli.terminal.options import AcceptDatabase, Format, Output, options_of
+from meshswarm.cli.terminal.options import AcceptDatabase, Format, Options, Output, options_of
 from meshswarm.cli.terminal.output import show_document
 from meshswarm.formats.wording import count
 from meshswarm.model.resolve import Resolve
+from meshswarm.model.volume import OnConflict
 from meshswarm.reports.plain import plain
 from meshswarm.reports.verdict import verdict_row
 
@@ -55,6 +58,7 @@ def plan(
     ] = False,
     output: Output = None,
     accepts_database_changes: AcceptDatabase = False,
+    on_conflict: Conflicts = OnConflict.REFUSE,
     rehearse: Annotated[
         bool,
         typer.Option("--rehearse", help="Also run the release on a copy of the data."),
@@ -77,9 +81,18 @@ def plan(
         resolve=resolve,
         rebuild=build,
         accepts_database_changes=accepts_database_changes,
+        on_conflict=on_conflict,
     )
     planning = partial(plan_stack, loaded=loaded, choices=choices, tell=options.on_notice)
     planned = ask(options, planning)
+    _show(options, planned)
+    if rehearse:
+        ask(options, partial(rehearse_only, loaded=loaded, choices=choices, tell=options.on_notice))
+    if exit_code and planned.changes.services:
+        raise typer.Exit(CHANGES)
+
+
+def _show(options: Options, planned: Plan) -> None:
     found, verdict = planned.changes, planned.verdict
     if options.wants_document:
         document = cast("dict[str, object]", plain(found))
@@ -97,7 +110,3 @@ def plan(
         sys.stdout.flush()  # the verdict goes to stderr, and must come last in a shared pipe
         for line in verdict.lines() if verdict else ():
             say_wrapped(line)
-    if rehearse:
-        ask(options, partial(rehearse_only, loaded=loaded, choices=choices, tell=options.on_notice))
-    if exit_code and found.services:
-        raise typer.Exit(CHANGES)

@@ -8,6 +8,7 @@ import typer
 from meshswarm.cli.terminal.messages import agrees
 from meshswarm.errors import MeshswarmError
 from meshswarm.model.resolve import Resolve
+from meshswarm.model.volume import OnConflict
 
 File = Annotated[
     str | None,
@@ -24,6 +25,14 @@ Files = Annotated[
         "-f",
         metavar="FILE",
         help="A Compose file. Repeat the option to merge further files into the first one.",
+    ),
+]
+Conflicts = Annotated[
+    OnConflict,
+    typer.Option(
+        "--on-conflict",
+        help="If both you and the app have changed a file of a mounted folder: refuse the deploy, "
+        "send your version, or keep the app's.",
     ),
 ]
 Name = Annotated[

@@ -3,7 +3,8 @@
 Other hosts do not have these files, so the cluster keeps them as configs: a file as it is, and a
 folder as a tar archive. Content that services only read is part of them, so new content is a new
 revision. A folder that a service may write becomes a volume, which is filled with the content while
-it is empty. All services that mount the folder have this volume.
+it is empty. All services that mount the folder have this volume, and `actions.folders` sends it
+later edits.
 
 Content that is too large for configs is not read here. Its mount is marked `UNSENT`, and the deploy
 streams it to the nodes.
@@ -14,7 +15,7 @@ import io
 import posixpath
 import re
 import tarfile
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 
 from attrs import evolve, field, frozen
@@ -128,11 +129,6 @@ class Taken:
     def is_large(self) -> bool:
         """Return whether it is streamed to the nodes. Its size and content are then unknown."""
         return not self.contents
-
-    @property
-    def is_idle(self) -> bool:
-        """Return whether it has no effect: an empty folder does not fill a volume."""
-        return self.form is FileForm.SEED and not self.files
 
     def uses(self, target: str) -> tuple[FileUse, ...]:
         """Return the file uses that give a task this file or folder at `target`."""
@@ -304,21 +300,6 @@ def has_same_files(piece: Content, stored: object) -> bool:
 
 def _undated_digest(piece: Content | Config) -> str:
     return piece.labels.get(UNDATED_LABEL) or hashlib.sha256(piece.data).hexdigest()
-
-
-def is_same_seed(archive: bytes, other: bytes) -> bool:
-    """Return whether two archives fill a volume with the same files, apart from their times."""
-    try:
-        return archive == other or list(_undated_members(archive)) == list(_undated_members(other))
-    except tarfile.TarError:
-        return False
-
-
-def _undated_members(archive: bytes) -> Iterator[tuple[bytes, bytes]]:
-    with tarfile.open(fileobj=io.BytesIO(archive), mode="r:") as packed:
-        for member in packed:
-            member.mtime = 0
-            yield member.tobuf(), archive[member.offset_data : member.offset_data + member.size]
 
 
 def _refuse_special(entries: Iterable[FolderEntry]) -> None:

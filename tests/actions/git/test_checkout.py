@@ -227,15 +227,6 @@ def test_a_plain_process_gets_no_folder(root):
     assert loaded.spec.services[0].task.working_dir is None
 
 
-@pytest.mark.parametrize(
-    ("mode", "name", "count"), [("rw", "a.conf", 1), ("rw", ".gitkeep", 0), ("ro", "a.conf", 0)]
-)
-def test_files_that_only_fill_a_volume_get_a_warning(root, mode, name, count):
-    loaded = load(checkout(root, web(f"volumes: ['./d:/d:{mode}']") | {f"app/d/{name}": ""}))
-    said = [warning.partition(":")[0] for warning in loaded.warnings]
-    assert ["commits that change `app/d` do not reach app_web"] * count == said
-
-
 @pytest.mark.slow
 def test_reading_a_stack_loads_no_client():
     code = "from meshswarm.actions.git import checkout, reading; import sys; print(*sys.modules)"

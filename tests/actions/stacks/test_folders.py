@@ -169,24 +169,20 @@ async def test_a_large_folder_arrives_with_modes_and_links_and_without_the_log(
     file, content = found["volume/base/1"]
     assert (0o640, os.getuid(), LARGE) == (file.mode, file.uid, content)
     assert ["base//1", "volume/base/1"] == [found[name][0].linkname for name in names[3:]]
-    assert not cluster.view.configs
+    assert [f"{DATA}.sent"] == list(cluster.view.configs)
     assert cluster.has_said(f"the data of ./data will lie in the volume {DATA}")
-    assert cluster.has_said("the folder on this host stays as it is")
 
 
-async def test_a_later_deploy_neither_reads_nor_changes_anything(tmp_path):
+async def test_a_later_deploy_does_not_send_the_archive_again(tmp_path):
     async with running(tmp_path) as cluster:
         cluster.write("data/1")
         await cluster.deploy()
         await cluster.start()
         cluster.uploaded = 0
-        cluster.write("data/2")
         assert "unchanged" == (await cluster.deploy())["shop_db"]
         assert cluster.has_said(f"the data of ./data lies in the volume {DATA} on b")
-        assert not cluster.has_said("does not get those changes")
         await cluster.propose(RemoveStack(name="shop"))
         await cluster.deploy()
-        assert cluster.has_said("does not get those changes")
         assert (0, DATA, "") == (cluster.uploaded, *_source(cluster.task()))
 
 
@@ -424,31 +420,13 @@ async def test_a_small_writable_folder_keeps_its_times_and_new_times_change_noth
         for path in ("data/upload", "data"):
             os.utime(cluster.project / path, (first_s, first_s))
         await cluster.deploy()
-        (seed,) = cluster.view.configs.values()
+        configs = cluster.view.configs
+        seed = configs[f"{DATA}.seed"]
         with tarfile.open(fileobj=io.BytesIO(seed.data)) as archive:
             assert [first_s, first_s] == [member.mtime for member in archive]
 
         for path in ("data/upload", "data"):
             os.utime(cluster.project / path, (later_s, later_s))
         await cluster.deploy()
-        assert ([seed], False) == (
-            [*cluster.view.configs.values()],
-            cluster.has_said("does not get"),
-        )
+        assert configs == cluster.view.configs
         assert [] == trial_commands(cluster.view, load_stack(cluster.project))
-
-        cluster.write("data/upload", b"new")
-        await cluster.deploy()
-        assert cluster.has_said("does not get")
-
-
-@pytest.mark.parametrize("size", [3, 900_000], ids=["one config", "several"])
-async def test_a_writable_folder_is_compared_with_what_has_filled_its_volume(tmp_path, size):
-    """The newest config differs from that after an undone edit, and after a client on 0.4."""
-    async with running(tmp_path) as cluster:
-        for time_s, (end, is_changed) in enumerate([(b"a", False), (b"b", True), (b"a", False)], 1):
-            cluster.write("data/upload", bytes(size) + end)
-            os.utime(cluster.project / "data/upload", (time_s, time_s))
-            cluster.said.clear()
-            await cluster.deploy()
-            assert is_changed == cluster.has_said("does not get")

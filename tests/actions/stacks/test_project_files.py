@@ -113,51 +113,15 @@ def test_sizes_are_told_as_people_write_them():
 DATA = "services: {web: {image: 'web:1', volumes: ['./nginx.conf:/a:ro', './html:/srv', '/x']}}"
 
 
-def test_what_a_service_writes_is_not_changed_by_the_project(client, project, capsys):
+def test_an_edit_of_a_writable_folder_is_a_change_for_plan_and_deploy(client, project, capsys):
     (project / "compose.yaml").write_text(DATA)
-    said = []
-    for content in ("one", "two" * 400_000):
-        (project / "html" / "index.html").write_text(content[:1_000_000])
-        (project / "html" / "more.html").write_text(content[:1_000_000])
+    assert main(["deploy", "-d"], client.connect) == 0
+    for content, code, effect in (("<h1>", 0, "unchanged"), ("two", 10, "updated")):
+        (project / "html" / "index.html").write_text(content)
+        assert main(["plan", "--exit-code"], client.connect) == code
+        assert ("folder html changed" in capsys.readouterr().out) == bool(code)
         assert main(["deploy", "-d"], client.connect) == 0
-        said.append(capsys.readouterr().out.split()[2:4])
-    (project / "html" / "index.html").unlink()
-    (project / "html" / "more.html").unlink()
-    assert main(["deploy", "-d"], client.connect) == 0
-    said.append(capsys.readouterr().out.split()[2:4])
-    assert said == [["shop_web", "created"], ["shop_web", "unchanged"], ["shop_web", "unchanged"]]
-
-
-def test_a_change_that_does_not_reach_a_volume_is_said(client, project, capsys):
-    (project / "compose.yaml").write_text(DATA)
-    for command in (["deploy", "-d"], ["deploy", "-d"], ["plan"]):
-        assert main(command, client.connect) == 0
-        assert "does not get" not in capsys.readouterr().err
-    (project / "html" / "index.html").write_text("two")
-    for command in (
-        ["plan"],
-        ["deploy", "--dry-run"],
-        ["deploy", "-d"],
-        ["deploy", "-d"],
-        ["plan"],
-    ):
-        assert main(command, client.connect) == 0
-        said = capsys.readouterr().err
-        assert "shop_web does not get the changes in html: /srv is a volume" in said
-        assert "`meshswarm cp html/FILE shop_web:/srv`" in said
-
-
-def test_a_change_that_does_not_reach_a_shared_volume_is_said_to_its_writer(
-    client, project, capsys
-):
-    reader = "services: {reader: {image: 'r:1', volumes: ['./html:/srv:ro']}, web: "
-    (project / "compose.yaml").write_text(DATA.replace("services: {web: ", reader))
-    assert main(["deploy", "-d"], client.connect) == 0
-    (project / "html" / "index.html").write_text("two")
-    assert main(["plan"], client.connect) == 0
-    said = capsys.readouterr().err
-    assert "shop_web does not get the changes" in said
-    assert "shop_reader does not get" not in said
+        assert f"shop_web {effect}" in " ".join(capsys.readouterr().out.split())
 
 
 def test_a_missing_folder_that_becomes_an_empty_volume_is_said(client, project, capsys):

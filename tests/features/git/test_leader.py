@@ -124,7 +124,8 @@ async def test_warnings_and_changes_of_files_by_hand_are_seen(tmp_path, capsys):
         await git.push(stack(2))
         assert "so the service gets an empty volume" in await output("git", "ls")
         events = await output("events", "--since", "1h")
-        assert (events.count("put config"), events.count("put secret")) == (1, 1)
+        # The second config is the record of `./data`.
+        assert (events.count("put config"), events.count("put secret")) == (2, 1)
         said = await output("config", "update", "shop_page", "--literal", "y", "-d")
         assert "stack shop follows git source repo" in said
 

@@ -11,7 +11,7 @@ import tarfile
 import time
 import weakref
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -59,6 +59,8 @@ class Seeds:
         node_id: NodeId,
     ) -> None:
         self.fetched: Fetched | None = None
+        self.follow_edits: Callable[[Assignment], Awaitable[None]] | None = None
+        """Gives the volumes that have files already the task's version of the project's folders."""
         self._engine, self._changes, self._board = engine, changes, board
         self._node_id = node_id
         self._labels = container_spec.own_labels(cluster_id, node_id) | {COPY_LABEL: node_id}
@@ -81,6 +83,8 @@ class Seeds:
         names = Counter(self._volume_of(mount).source for mount in spec.mounts)
         self._promised += names
         try:
+            if self.follow_edits is not None:
+                await self.follow_edits(assignment)
             mounts: list[Mount] = []
             for mount in spec.mounts:
                 seed = seeds.get(mount.target)

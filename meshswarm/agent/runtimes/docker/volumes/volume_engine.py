@@ -155,7 +155,7 @@ class VolumeEngine(Engine):
 
     def pack(self, name: str, output: socket.socket) -> None:
         """Write the volume's archive to `output`."""
-        with self._helper(name) as helper, self._changes(Reason.MOUNT_FAILED) as client:
+        with self.helper(name) as helper, self._changes(Reason.MOUNT_FAILED) as client:
             url = f"{client.base_url}/v{client.api_version}/containers/{helper}/archive"
             query, plain = {"path": f"/{FOLDER}/."}, {"Accept-Encoding": "identity"}
             # The engine locks the helper until this answer is closed.
@@ -166,7 +166,7 @@ class VolumeEngine(Engine):
 
     def unpack(self, name: str, source: socket.socket) -> None:
         """Unpack an archive into the volume."""
-        with self._helper(name) as helper, source.makefile("rb") as archive:
+        with self.helper(name) as helper, source.makefile("rb") as archive:
             head = archive.read(PIECE_BYTES)
             root = _root_of(head)
             rest = iter(partial(archive.read, PIECE_BYTES), b"")
@@ -175,7 +175,8 @@ class VolumeEngine(Engine):
                 self.write_files(helper, "/", lambda: iter((root,)))
 
     @contextmanager
-    def _helper(self, volume: str) -> Iterator[str]:
+    def helper(self, volume: str) -> Iterator[str]:
+        """Yield a container that has the volume at `FOLDER`."""
         if self.image(HELPER_IMAGE) is None:
             with self._changes(Reason.CREATE_FAILED) as client:
                 client.post(

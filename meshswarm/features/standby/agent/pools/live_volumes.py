@@ -158,6 +158,7 @@ class LiveVolume:
         else:
             await self._do(self.hide)
         await self._clear_scratch()
+        await system.run("rm", "-rf", "--one-file-system", folders.edits_of(self._folder))
         await self._do(self._withdraw)
         await self._clear_scratch()
 

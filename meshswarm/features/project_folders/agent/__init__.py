@@ -1,0 +1,1 @@
+"""Read and change the files of a folder's volume on its node."""
