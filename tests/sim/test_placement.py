@@ -20,7 +20,7 @@ BITES: dict[Mistake, tuple[int, Rule]] = {
     placement.explains_without_memory: (5, Rule.WHY),
     placement.never_tries_again: (41, Rule.PLACES),
     placement.ignores_host_ports: (9, Rule.CAPACITY),
-    placement.spreads_replicas: (6, Rule.SPLITS),
+    placement.spreads_replicas: (13, Rule.SPLITS),
     placement.prefers_new_standbys: (5, Rule.RESTS),
     placement.overlooks_waiting_tasks: (1, Rule.SERVES),
     placement.promises_any_copy: (11, Rule.PROTECTS),

@@ -6,7 +6,8 @@ from collections.abc import Collection
 from meshswarm.control.colocation.finding import ColocatedGroup
 from meshswarm.control.colocation.groups import common_nodes, rejections, tasks_in
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.fit import CAPACITY, FILTERS, fit
+from meshswarm.control.scheduling.filters import FILTERS
+from meshswarm.control.scheduling.fit import CAPACITY, fit
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.units import ANY_SLOT, Unit
 from meshswarm.ids import NodeId
