@@ -17,10 +17,11 @@ from meshswarm.model.volume_transfer import VolumeTransfer
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import (
     database_volumes,
-    parts_of,
+    nodes_with_parts,
     places_of,
     refuse_path,
     refuse_slot,
+    rows_with,
 )
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, is_earlier
 from meshswarm.store.view import View
@@ -54,7 +55,7 @@ def parts_to_merge(view: View, volume: str, target: Node | None) -> tuple[Node, 
     By default, the part of the first replica stays. Raises if some part cannot be merged.
     """
     refuse_path(volume)
-    nodes = list(parts_of(view, volume, with_apart=True)) or [holder_of(view, volume)]
+    nodes = nodes_with_parts(view, volume) or [holder_of(view, volume)]
     for node_id in (node_id for node_id in nodes if is_lost(view, node_id)):
         where = name_of(view, node_id)
         forget = f"meshswarm volume forget {volume} --node {where}"
@@ -74,11 +75,14 @@ def parts_to_merge(view: View, volume: str, target: Node | None) -> tuple[Node, 
 
 def merged_by(view: View, plan: MovePlan, target: Node) -> tuple[str, ...]:
     """Return the plan's volumes of which the target has a part. Raises for those of a database."""
-    names = tuple(name for name in plan.names if target.id in parts_of(view, name, with_apart=True))
-    for spec in specs_in(view):
-        for name in (name for name in database_volumes(spec) if name in names):
+    names = tuple(name for name in plan.names if target.id in nodes_with_parts(view, name))
+    for name in names:
+        users = [spec.name for spec in specs_in(view) if name in database_volumes(spec)]
+        rows = rows_with(view, name)  # they outlast `down`
+        users += (x.service for x in rows if x.database and name in x.database.mounts.values())
+        if users:
             raise Conflict(
-                f"{name} has the data of {spec.name}, which a merge of files would destroy",
+                f"{name} has the data of {users[0]}, which a merge of files would destroy",
                 hint="save each part with the program's own dump; then run one replica, and delete "
                 f"the other parts with `meshswarm volume rm {name} --node NODE --force`",
             )

@@ -115,8 +115,7 @@ def parts_of(view: View, name: str, *, with_apart: bool = False) -> dict[NodeId,
     """
     found: dict[NodeId, list[HeldVolumes]] = {}
     for row in sorted(rows_with(view, name), key=slot_order):
-        service, job = view.service_named(row.service), view.job_named(row.service)
-        spec = job.spec.service if job else service.spec if service else None
+        spec = _spec_of(view, row)
         if spec is None or name not in common_volumes(
             evolve(spec, labels={}) if with_apart else spec
         ):
@@ -127,9 +126,22 @@ def parts_of(view: View, name: str, *, with_apart: bool = False) -> dict[NodeId,
     return found
 
 
+def nodes_with_parts(view: View, name: str) -> list[NodeId]:
+    """Return the nodes whose files of the volume a merge would join, also after `down`."""
+    rows = (row for row in sorted(rows_with(view, name), key=slot_order) if row.slot.isdecimal())
+    removed = (row for row in rows if _spec_of(view, row) is None)
+    former = dict.fromkeys(places_of(row)[name] for row in removed)
+    return list(parts_of(view, name, with_apart=True) or former)
+
+
 def is_split(view: View, name: str) -> bool:
-    """Return whether present services or jobs have files of the volume on several nodes."""
-    return len(parts_of(view, name, with_apart=True)) > 1
+    """Return whether the users of the volume have its files on several nodes."""
+    return len(nodes_with_parts(view, name)) > 1
+
+
+def _spec_of(view: View, held: HeldVolumes) -> ServiceSpec | None:
+    service, job = view.service_named(held.service), view.job_named(held.service)
+    return job.spec.service if job else service.spec if service else None
 
 
 def _runs_on(view: View, held: HeldVolumes, node_id: NodeId) -> bool:

@@ -9,7 +9,7 @@ from meshswarm.model.host_data import TOGETHER
 from meshswarm.model.volume_transfer import TransferKind, TransferPhase
 from meshswarm.reports.problems.codes import Code
 from meshswarm.reports.problems.listing import problems_in
-from meshswarm.store.commands import PutService
+from meshswarm.store.commands import PutService, RemoveStack
 from meshswarm.store.topics.volumes import BeginTransfer, ClaimTransfer, ReportTransfer
 from tests.actions.standby.test_protection import DB, WEB, Shop
 from tests.control.volumes.test_shared_volumes import APART, running, scale
@@ -85,6 +85,21 @@ def test_replicas_that_have_run_apart_share_their_volume_only_after_a_merge():
     target, (source,) = parts_to_merge(shop.view, "shop_files", None)
     merge_one(shop, target, source)
     assert [x.node_id for x in running(shop.up("", web=f"{WEB}, scale: 2"))] == [target.id] * 2
+
+
+def test_the_parts_of_a_removed_stack_can_be_merged_unless_they_are_a_database():
+    shop, database = split(), split(DB)
+    for world in (shop, database):
+        world.do(RemoveStack(name="shop"))
+        world.wait(10_000)
+    with pytest.raises(Conflict, match="their data is on several nodes") as refused:
+        shop.up("", web=f"{WEB}, scale: 2")
+    assert "meshswarm volume move shop_files --merge" in refused.value.hint
+    target, (source, _) = parts_to_merge(shop.view, "shop_files", None)
+    plan = plan_move(shop.view, "shop_files", source, target)
+    assert merged_by(shop.view, plan, target) == ("shop_files",)
+    with pytest.raises(Conflict, match="would destroy"):
+        merged_by(database.view, plan_move(database.view, "shop_rows", source, target), target)
 
 
 def test_a_part_on_a_lost_node_is_not_given_up_silently():
