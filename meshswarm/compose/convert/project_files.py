@@ -407,6 +407,13 @@ def _with_files(service: ServiceSpec, section: Section, packer: FilePacker) -> S
     return evolve(service, task=evolve(task, mounts=tuple(mounts), files=tuple(files)))
 
 
+def _is_sqlite(file: Taken) -> bool:
+    """Return whether the file is a database. An empty or unread one is judged by its name."""
+    if file.contents and (data := file.contents[0].data):
+        return data.startswith(b"SQLite format 3\0")
+    return file.path.endswith((".db", ".sqlite", ".sqlite3"))
+
+
 def _packed(
     mount: Mount, place: Cursor, packer: FilePacker
 ) -> tuple[tuple[Mount, ...], tuple[FileUse, ...]]:
@@ -416,11 +423,16 @@ def _packed(
     is_single = kind is EntryKind.FILE
     is_missing = kind is None and not _is_named_like_file(source)
     if is_single or source not in packer.written:
-        if not mount.read_only:
-            place.warn("a single file is sent read-only; mount its folder if the service writes it")
         if is_missing:
             place.warn("the folder is not in the project, so the service gets an empty one")
         taken = packer.pack(source, place, is_optional=is_missing)
+        if not mount.read_only and taken is not None and _is_sqlite(taken):
+            place.fault(
+                "a single file is sent read-only, so the service could not write this database; "
+                "mount its folder instead, or add `:ro`"
+            )
+        elif not mount.read_only:
+            place.warn("a single file is sent read-only; mount its folder if the service writes it")
         if taken is not None and taken.is_large:
             copy = Mount(
                 kind=MountKind.PROJECT,

@@ -218,3 +218,14 @@ def test_a_single_file_travels_read_only_and_the_author_is_told():
     assert [FileForm.WHOLE] == [use.form for use in loaded.spec.services[0].task.files]
     (warning,) = loaded.warnings
     assert "a single file is sent read-only" in warning
+
+
+@pytest.mark.parametrize(
+    ("name", "data"),
+    [("rows", b"SQLite format 3\0"), ("app.db", b""), ("db.sqlite3", bytes(MAX_FILE_BYTES + 1))],
+    ids=["small", "empty", "large"],
+)
+def test_a_single_database_file_that_the_service_would_write_is_refused(name, data):
+    assert "could not write this database" in fault(f"./{name}:/db", {name: data})
+    assert not deployed([f"./{name}:/db:ro"], {name: data}).warnings
+    assert deployed(["./zone.db:/zone"], {"zone.db": b"$TTL 60"}).warnings
