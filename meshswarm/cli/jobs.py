@@ -10,6 +10,7 @@ from meshswarm.actions.jobs import TABLES, run_of
 from meshswarm.actions.services.names import find_job
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.logs import (
+    LogAround,
     LogFollow,
     LogGrep,
     LogSince,
@@ -127,6 +128,7 @@ def logs(
     stale: Stale = False,
     output: Output = None,
     grep: LogGrep = None,
+    around: LogAround = 0,
 ) -> None:
     """Print the output of a run of a job.
 
@@ -142,7 +144,7 @@ def logs(
             say(chosen.message)
         return
     target = view.services[chosen.service_id].spec.name
-    request = request_of([target], follow, tail, since, until, timestamps, grep)
+    request = request_of([target], follow, tail, since, until, timestamps, grep, around)
     ask(options, lambda client: print_logs(client, options, request))
 
 

@@ -11,7 +11,7 @@ from attrs import evolve
 
 from meshswarm.actions.logs.choice import services_of, services_with_logs
 from meshswarm.actions.logs.order import Line
-from meshswarm.actions.logs.read import TABLES, LogRequest, find_kept_logs, read_logs
+from meshswarm.actions.logs.read import AROUND_MAX, TABLES, LogRequest, find_kept_logs, read_logs
 from meshswarm.actions.services.names import full_name
 from meshswarm.actions.stacks.folder import ProjectFolder
 from meshswarm.cli.contexts.connection import ask
@@ -50,6 +50,7 @@ class _Printer:
         self._request = request
         self._colors: dict[TaskId, int] = {}
         self._width = 0
+        self._has_printed = False
         self._is_colored = is_terminal(options)
 
     async def deliver(self, lines: Sequence[Line]) -> None:
@@ -75,6 +76,7 @@ class _Printer:
                     "at": instant(line.at_ms or 0),
                     "line": line.text,
                     "kept": line.is_kept,
+                    "context": line.is_context,
                 }
             )
             return
@@ -85,8 +87,14 @@ class _Printer:
             color = COLORS[self._colors.setdefault(line.task.id, len(self._colors)) % len(COLORS)]
             label = f"\x1b[{color}m{label.ljust(self._width)}\x1b[0m"
             at = f"\x1b[2m{at}\x1b[0m" if at else ""
-        prefix = f"{label} | " if self._request.has_prefix else ""
-        print(f"{at}{prefix}{line.text}", file=unfiltered(sys.stdout), flush=self._request.follow)
+        prefix = f"{label} {'-' if line.is_context else '|'} " if self._request.has_prefix else ""
+        rule = "--\n" if line.begins_group and self._has_printed else ""
+        self._has_printed = True
+        print(
+            f"{rule}{at}{prefix}{line.text}",
+            file=unfiltered(sys.stdout),
+            flush=self._request.follow,
+        )
 
 
 def _tail(text: str) -> int | None:
@@ -129,6 +137,17 @@ LogGrep = Annotated[
         "case. With --tail, only the last lines are searched.",
     ),
 ]
+LogAround = Annotated[
+    int,
+    typer.Option(
+        "--around",
+        "-C",
+        min=0,
+        max=AROUND_MAX,
+        metavar="N",
+        help="With --grep, also print this number of the task's lines before and after each match.",
+    ),
+]
 LogTimestamps = Annotated[
     bool,
     typer.Option(
@@ -149,6 +168,7 @@ def request_of(
     until: str | None,
     timestamps: bool,
     grep: str | None = None,
+    around: int = 0,
 ) -> LogRequest:
     """Return the request that these options describe.
 
@@ -156,6 +176,8 @@ def request_of(
     """
     if follow and until is not None:
         raise typer.BadParameter("does not go with --follow", param_hint="--until")
+    if around and grep is None:
+        raise typer.BadParameter("needs --grep", param_hint="-C")
     try:
         pattern = None if grep is None else re.compile(grep)
     except (re.error, OverflowError, RecursionError) as error:
@@ -169,6 +191,7 @@ def request_of(
         until_ms=instant_of(until, now_ms(), "--until"),
         timestamps=timestamps,
         grep=pattern,
+        around=around,
     )
 
 
@@ -194,6 +217,7 @@ def logs(
     timestamps: LogTimestamps = False,
     output: Output = None,
     grep: LogGrep = None,
+    around: LogAround = 0,
     stale: Stale = False,
     no_color: NoColor = False,
     no_prefix: NoPrefix = False,
@@ -215,7 +239,7 @@ def logs(
             stack = await _stack_of(client, view, folder)
             stacks = [stack] if stack in view.stacks else []
             names = services_with_logs(view, stack) if stacks else [stack]
-        request = request_of(names, follow, tail, since, until, timestamps, grep)
+        request = request_of(names, follow, tail, since, until, timestamps, grep, around)
         request = evolve(request, stacks=stacks, has_prefix=not no_prefix)
         await print_logs(client, options, request, view)
 

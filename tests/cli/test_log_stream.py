@@ -308,6 +308,37 @@ def test_grep_prints_matching_lines(client: FakeClient, capsys: Capture, command
     assert "not a valid regular expression" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    ("written", "expected"),
+    [
+        ("a b X c d", "-b |X -c"),
+        ("X a X b c", "|X -a |X -b"),
+        ("X a b X", "|X -a -b |X"),
+        ("X a b c X X", "|X -a -- -c |X |X"),
+        ("a b", ""),
+    ],
+)
+def test_lines_around_a_match_are_those_of_its_task(client, capsys, written, expected):
+    (one,) = chosen_tasks(client.view, ["shop_api"])
+    client.written[one.id] = [
+        TaskLines(stream="stdout", lines=(text,), at_ms=AT + n)
+        for n, text in enumerate(written.split())
+    ]
+    assert main(["logs", "shop", "--grep", "X", "-C", "1"], client.connect) == 0
+    shown = capsys.readouterr().out.replace("shop_api.1@n1", "").replace(" ", "")
+    assert expected.split() == shown.split()
+
+
+@pytest.mark.parametrize("command", ["logs shop_api", "stack logs shop", "service logs shop_api"])
+def test_json_tells_a_match_from_its_context(client, capsys, command):
+    arguments = [*command.split(), "-C", "2", "-o", "json"]
+    assert main([*arguments, "--grep", "3 second"], client.connect) == 0
+    rows = map(json.loads, capsys.readouterr().out.splitlines())
+    assert [("3 first", True), ("3 second", False)] == [(x["line"], x["context"]) for x in rows]
+    assert main(arguments, client.connect) == 2
+    assert "needs --grep" in capsys.readouterr().err
+
+
 def test_removed_and_broken_logs_are_named(client: FakeClient, capsys: Capture) -> None:
     async def task_logs(task_id: TaskId, **_: Any) -> AsyncGenerator[TaskLines]:
         if not client.view.tasks[task_id].is_live:

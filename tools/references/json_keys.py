@@ -359,6 +359,7 @@ SECTIONS = (
             "at": "When the line was written",
             "line": "The line",
             "kept": "Whether the line comes from the last words that the managers keep",
+            "context": "Whether the line is printed only because `-C` asks for it",
         },
     ),
     Section(

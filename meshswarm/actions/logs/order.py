@@ -2,9 +2,11 @@
 
 import asyncio
 import heapq
+import re
+from collections import defaultdict, deque
 from collections.abc import Iterator
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.answers import TaskLines
 from meshswarm.ids import TaskId
@@ -35,6 +37,37 @@ class Line:
     """The task's name for people, such as `shop_web.1@n2`."""
     is_kept: bool = False
     """Whether the line comes from the task's last words, and not from its node."""
+    is_context: bool = False
+    """Whether the line only stands near a match of the search."""
+    begins_group: bool = False
+    """Whether the line is the first of a match with its context, or of several that adjoin."""
+
+
+class Search:
+    """Chooses the lines that match, and `around` lines of the same task before and after each."""
+
+    def __init__(self, pattern: re.Pattern[str], around: int) -> None:
+        self._pattern, self._around = pattern, around
+        self._before = defaultdict[TaskId, deque[Line]](lambda: deque(maxlen=around))
+        self._since_match: dict[TaskId, int] = {}
+        """The number of lines after each task's latest match."""
+
+    def chosen(self, line: Line) -> list[Line]:
+        """Return the lines that this line adds to the result. Pass each task's lines in order."""
+        key, around = line.task.id, self._around
+        between = self._since_match.get(key)
+        if self._pattern.search(line.text):
+            self._since_match[key] = 0
+            found = [*(evolve(x, is_context=True) for x in self._before.pop(key, ())), line]
+            if between is None or between > 2 * around:
+                found[0] = evolve(found[0], begins_group=True)
+            return found
+        if between is not None:
+            self._since_match[key] = between + 1
+            if between < around:
+                return [evolve(line, is_context=True)]
+        self._before[key].append(line)
+        return []
 
 
 class Settling:

@@ -18,6 +18,7 @@ from meshswarm.actions.logs.order import (
     REMOVED,
     Abreast,
     Line,
+    Search,
     Settling,
     gap_text,
     kept_lines,
@@ -43,6 +44,9 @@ TASKS_MAX = 48
 
 It is below the number of streams that a node sends to one peer.
 """
+
+AROUND_MAX = 100
+"""The number of lines before and after a match that a front end may ask for."""
 
 FLUSH_S = 0.1
 """The interval at which lines that have waited long enough are delivered."""
@@ -70,14 +74,16 @@ class LogRequest:
     timestamps: bool = False
     grep: re.Pattern[str] | None = None
     """Only lines with a match are wanted. The search runs here, so a slow one harms no node."""
+    around: int = 0
+    """The number of lines of the same task that are also wanted before and after each match."""
 
     def wants(self, at_ms: int | None, text: str) -> bool:
-        """Return whether a line passes all filters."""
+        """Return whether a line may be wanted, as a match or as the context of one."""
         if at_ms is not None and self.until_ms is not None and at_ms > self.until_ms:
             return False
         if at_ms is not None and self.since_ms is not None and at_ms < self.since_ms:
             return False
-        return self.grep is None or self.grep.search(text) is not None
+        return self.grep is None or self.around > 0 or self.grep.search(text) is not None
 
 
 async def read_logs(
@@ -145,6 +151,8 @@ class _Reader:
         self._labels: dict[TaskId, str] = {}
         self._readers = Abreast()
         self._lines = Settling(HOLD_S if request.follow else float("inf"))
+        grep, around = request.grep, request.around
+        self._search = Search(grep, around) if grep and around else None
         self._delivering = asyncio.Lock()
         self._now_s = asyncio.get_running_loop().time
 
@@ -271,7 +279,8 @@ class _Reader:
                     label=label,
                     is_kept=is_kept,
                 )
-                self._lines.take(line, now_s)
+                for chosen in self._search.chosen(line) if self._search else (line,):
+                    self._lines.take(chosen, now_s)
         return at_ms or 0
 
     async def flush(self) -> None:

@@ -10,6 +10,7 @@ from meshswarm.actions.services.names import full_name
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.lazy import defer
 from meshswarm.cli.logs import (
+    LogAround,
     LogFollow,
     LogGrep,
     LogSince,
@@ -111,6 +112,7 @@ def logs(
     stale: Stale = False,
     output: Output = None,
     grep: LogGrep = None,
+    around: LogAround = 0,
 ) -> None:
     """Print the output of tasks on all nodes, in the order of time.
 
@@ -119,7 +121,7 @@ def logs(
     Example: `meshswarm service logs shop_web -f --tail 20 --since 10m`
     """
     options = options_of(ctx, output, stale=stale)
-    request = request_of(targets, follow, tail, since, until, timestamps, grep)
+    request = request_of(targets, follow, tail, since, until, timestamps, grep, around)
     request = evolve(request, targets=resolved(options, *targets))
     ask(options, lambda client: print_logs(client, options, request))
 

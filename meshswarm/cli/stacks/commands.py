@@ -9,6 +9,7 @@ import typer
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.lazy import defer
 from meshswarm.cli.logs import (
+    LogAround,
     LogFollow,
     LogGrep,
     LogSince,
@@ -84,6 +85,7 @@ def logs(
     timestamps: LogTimestamps = False,
     output: Output = None,
     grep: LogGrep = None,
+    around: LogAround = 0,
 ) -> None:
     """Print the output of a stack's tasks, in the order of time.
 
@@ -96,7 +98,7 @@ def logs(
         if stack not in view.stacks:
             raise no_stack(stack, view.stacks)
         names = [service.spec.name for service in view.services_of(stack)]
-        request = request_of(names, follow, tail, since, until, timestamps, grep)
+        request = request_of(names, follow, tail, since, until, timestamps, grep, around)
         await print_logs(client, options, request)
 
     ask(options, run)
