@@ -128,6 +128,11 @@ class Session:
         return self._serving.peer if self._serving else None
 
     @property
+    def managers(self) -> Sequence[Peer]:
+        """Return all managers, as the newest roster names them."""
+        return self._managers
+
+    @property
     def link(self) -> Link:
         """Return the link to the manager that serves this node. Raises `Unavailable`."""
         if self._serving is None:

@@ -7,7 +7,7 @@ import signal
 from collections.abc import Mapping
 from enum import IntEnum
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from meshswarm.ids import ServiceId, TaskId
 from meshswarm.model.file import FileUse
@@ -98,6 +98,8 @@ class Held:
     """The tasks that must end before this one can start, in words; empty if there are none."""
     step_id: str = ""
     """The container of `pre_start` that runs or is about to start."""
+    log_files: tuple[str, ...] = field(default=(), eq=False)
+    """The files that change with each new line of output; empty if they are not known."""
 
     @property
     def progress(self) -> tuple[int, HeldState]:

@@ -2,13 +2,14 @@
 
 from attrs import field, frozen
 
-from meshswarm.ids import Version
+from meshswarm.ids import NodeId, Version
 from meshswarm.model.task import Task
 
 # --- logs that nodes keep of removed tasks --------------------------------------------------------
 
 
 LIST_KEPT, READ_KEPT = "kept_logs.list", "kept_logs.read"
+LIST_COPIES, READ_COPY = "kept_logs.list_copies", "kept_logs.read_copy"
 
 KEPT_DAYS, KEPT_BYTES, KEPT_TASKS = 7, 512 << 20, 2_000
 """How long a node keeps such logs, their compressed size together, and their number."""
@@ -31,8 +32,24 @@ class KeptLog:
     def is_meant_by(self, target: str) -> bool:
         """Return whether the text names the task, its slot, its service or its stack."""
         task, ending = self.task, target.rpartition(".")[2]
-        names = (task.stack, task.service_name, f"{task.service_name}.{task.slot}")
+        names = (task.id, task.stack, task.service_name, f"{task.service_name}.{task.slot}")
         return target in names or (len(ending) >= 5 and task.id.startswith(ending))
+
+
+@frozen(kw_only=True)
+class LogCopy(KeptLog):
+    """The description of the copy that a manager keeps of a log on another node."""
+
+    node_name: str
+    """The name of the task's node, which may have left the cluster since."""
+    until_ms: int = 0
+    """The time of the newest line; 0 if there is none."""
+    is_finished: bool = False
+    """Whether the task has ended, and its node has sent its last line."""
+    is_ahead: bool = False
+    """Whether the task's node has lost lines that the copy has, as after a power cut."""
+    holder: NodeId = field(default=NodeId(""))
+    """The manager that has listed the copy. The reader sets it."""
 
 
 @frozen(kw_only=True)

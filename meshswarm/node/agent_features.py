@@ -26,6 +26,9 @@ from meshswarm.features.entry.agent.address import AddressKeeper
 from meshswarm.features.entry.agent.feed import EntryFeed
 from meshswarm.features.host_paths.agent import look_at, serve_paths
 from meshswarm.features.kept_logs.agent import LogKeeper
+from meshswarm.features.kept_logs.copies import LogCopies
+from meshswarm.features.kept_logs.decide import APPEND
+from meshswarm.features.kept_logs.sender import LogSender
 from meshswarm.features.project_folders.agent.server import FolderServer
 from meshswarm.features.standby.agent import deputy
 from meshswarm.features.standby.agent.deputy import OverlayDatagrams
@@ -36,13 +39,15 @@ from meshswarm.features.volume_transfers.agent.transfers import Transfers
 from meshswarm.ids import TaskId
 from meshswarm.mesh.keys import KeyPair
 from meshswarm.mesh.node_links import serve_call, serve_stream
-from meshswarm.model.kept_logs import LIST_KEPT, READ_KEPT
+from meshswarm.mesh.peers import NODES
+from meshswarm.model.kept_logs import LIST_COPIES, LIST_KEPT, READ_COPY, READ_KEPT
 from meshswarm.model.node import NodeDescription
 from meshswarm.model.registry import NeededImage
 from meshswarm.model.service import RuntimeKind
 from meshswarm.model.volume_group import PoolFacts
 from meshswarm.model.volume_group_messages import CONVERT_RETAINED
 from meshswarm.node import systemd
+from meshswarm.store.view import View
 lazy from meshswarm.agent.runtimes.docker.images.image_engine import ImageEngine
 lazy from meshswarm.features.compose_projects.agent import ProjectEngine, Projects
 lazy from meshswarm.features.compose_projects.giving import Departures, GivingEngine
@@ -66,8 +71,11 @@ class _Standby(NamedTuple):
     databases: Databases
 
 
-def add_agent_features(agent: Agent, keys: KeyPair) -> None:
-    """Let the agent answer the features' calls, and run their work beside its own parts."""
+def add_agent_features(agent: Agent, keys: KeyPair, view: Callable[[], View] | None) -> None:
+    """Let the agent answer the features' calls, and run their work beside its own parts.
+
+    `view` returns the state of this node's manager, and is None on a worker.
+    """
     builds = BuildServer(agent.settings, agent.data_dir, agent.space)
     builds.serve(agent.endpoint)
     memory = _add_memory(agent)
@@ -80,6 +88,7 @@ def add_agent_features(agent: Agent, keys: KeyPair) -> None:
     fetch = _add_prefetching(agent)
     logs, data = _add_kept_logs(agent), _add_volumes(agent, fetch)
     data.await_log = logs.await_copy
+    _add_log_copies(agent, logs, view)
     _add_departures(agent, images, logs)
     _add_project_folders(agent, data)
     _add_backups(agent, data, _add_standby(agent, keys, fetch, logs, data), images)
@@ -99,6 +108,27 @@ def _add_kept_logs(agent: Agent) -> LogKeeper:
     serve_stream(agent.endpoint, READ_KEPT, keeper.tell_lines)
     agent.parts["kept logs"] = keeper.run
     return keeper
+
+
+def _add_log_copies(agent: Agent, keeper: LogKeeper, view: Callable[[], View] | None) -> None:
+    me, endpoint, session = agent.identity, agent.endpoint, agent.session
+    if me.is_witness:
+        return
+    limit_bytes = agent.settings.log_bytes_max
+    sender = LogSender(
+        me.node_id, lambda: session.managers, endpoint.link, agent.runtime_of, keeper, limit_bytes
+    )
+    for record in agent.records.values():
+        sender.look(record)
+    agent.record_watchers.append(sender.look)
+    agent.parts["sending logs"] = sender.run
+    folder = agent.data_dir / "log-copies"
+    copies = LogCopies(folder, view or View, lambda: agent.space.low, session.clock.now_ms)
+    agent.parts["copies of logs"] = copies.run
+    if view is not None:
+        endpoint.on_call(APPEND, copies.append, roles=NODES)
+        serve_call(endpoint, LIST_COPIES, copies.tell_list)
+        serve_stream(endpoint, READ_COPY, copies.tell_lines)
 
 
 def _add_memory(agent: Agent) -> MemoryWatch:

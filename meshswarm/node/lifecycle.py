@@ -230,7 +230,7 @@ async def _serve(
                 manager = roles.manager = _manager(
                     settings, endpoint, restored, keys, start, unlock_key
                 )
-            agent = _agent(settings, endpoint, data_dir, start, keys, roles.take)
+            agent = _agent(settings, endpoint, data_dir, start, keys, roles.take, manager)
             works = _manager_parts(settings, manager, endpoint, agent, keys) if manager else {}
             works |= {
                 "leaving": LeaveRequests(data_dir.path, agent.leave).run,
@@ -400,6 +400,7 @@ def _agent(
     start: NodeStart,
     keys: KeyPair,
     on_roster: Callable[[Roster], None],
+    manager: ManagerNode | None,
 ) -> Agent:
     me = settings.me
     own_first = sorted(start.managers, key=lambda peer: (peer.id != me.id, peer.name))
@@ -413,7 +414,7 @@ def _agent(
         wrapping=wrapping_key(raw(keys.secret)),
         network=None if settings.node.witness else network_settings_of(settings),
     )
-    add_agent_features(agent, keys)
+    add_agent_features(agent, keys, (lambda: manager.driver.feed.view) if manager else None)
     return agent
 
 

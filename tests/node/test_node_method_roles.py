@@ -18,7 +18,7 @@ LOWEST_ROLE = {
     AccessRole.VIEW: (
         "backup.list disk.list image.inventory registry.copies standby.asides standby.status "
         "project.look copy.list_replaced standby.snapshot_sizes kept_logs.list kept_logs.read "
-        "overlay.round_trips"
+        "overlay.round_trips kept_logs.list_copies kept_logs.read_copy"
     ),
     AccessRole.DEPLOY: (
         "backup.make backup.read backup.remove build.put build.run disk.remove image.export "

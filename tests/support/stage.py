@@ -14,6 +14,7 @@ from meshswarm.api.backend import Backend
 from meshswarm.api.dashboard import live
 from meshswarm.api.dashboard.models.survey import Quorum
 from meshswarm.api.dashboard.models.usage import Usage
+from meshswarm.errors import Unavailable
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.view import View
 from tests.support.clusters_shown import LED, Sketch, usage_of
@@ -49,6 +50,9 @@ class Stage:
 
     def client_of(self, caller: object) -> Stage:
         return self
+
+    async def reach(self, node_id: str) -> object:
+        raise Unavailable(f"no session with {node_id}")
 
     async def task_logs(self, task_id: str, **_: object) -> AsyncIterator[TaskLines]:
         self.following += 1

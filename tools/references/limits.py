@@ -152,7 +152,7 @@ LIMITS = {
             "The oldest is dropped",
         ),
         Limit(
-            "Logs of removed tasks on a node",
+            "Logs of removed tasks on a node; copies of logs on a manager",
             f"{_number(kept_logs.KEPT_TASKS)}, within {_size(kept_logs.KEPT_BYTES)}",
             "The oldest is dropped",
         ),

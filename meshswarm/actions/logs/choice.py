@@ -1,6 +1,6 @@
 """Choose the tasks that names mean, and give each a label."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from meshswarm.errors import NotFound
@@ -120,16 +120,22 @@ def check_slots(view: View, targets: Sequence[str]) -> None:
             raise NotFound(f"service {name} has no task {slot}", hint=hint)
 
 
-def labels(view: View, fresh: Sequence[Task], taken: Collection[str]) -> dict[TaskId, str]:
+def labels(
+    view: View,
+    fresh: Sequence[Task],
+    taken: Collection[str],
+    nodes: Mapping[TaskId, str] = frozendict(),
+) -> dict[TaskId, str]:
     """Return the label that begins each line of these tasks. `fresh` has the newest task last.
 
     A label names the task's slot and node. If a newer task in `fresh` has the same label, or if the
-    label is `taken`, it also has the beginning of the task's id.
+    label is `taken`, it also has the beginning of the task's id. `nodes` has the names of nodes
+    that the view may lack.
     """
     found: dict[TaskId, str] = {}
     used = set(taken)
     for task in reversed(fresh):
-        label = _label(task, node_name(view, task.node_id))
+        label = _label(task, nodes.get(task.id) or node_name(view, task.node_id))
         found[task.id] = _with_id(label, task.id) if label in used else label
         used.add(label)
     return found

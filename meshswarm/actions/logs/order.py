@@ -145,8 +145,11 @@ class Abreast:
 
 def why_unreadable(view: View, task: Task) -> str:
     """Return why the task's node need not be asked for the log; empty if it should be asked."""
-    if task.id not in view.tasks:
-        return REMOVED
+    return why_away(view, task) if task.id in view.tasks else REMOVED
+
+
+def why_away(view: View, task: Task) -> str:
+    """Return why the task's node cannot answer; empty if it may."""
     node = view.nodes.get(task.node_id) if task.node_id else None
     if node is None:
         return "its node has left the cluster"

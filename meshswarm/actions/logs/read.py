@@ -13,6 +13,7 @@ from attrs import Factory, frozen
 
 from meshswarm.actions.events import Tell, note, warning
 from meshswarm.actions.logs.choice import check_slots, chosen_tasks, guesses, labels, later_tasks
+from meshswarm.actions.logs.copies import ANSWER_S, AWAY, doubt_about, find_copies, read_copy
 from meshswarm.actions.logs.order import (
     HOLD_S,
     REMOVED,
@@ -22,6 +23,7 @@ from meshswarm.actions.logs.order import (
     Settling,
     gap_text,
     kept_lines,
+    why_away,
     why_unreadable,
 )
 from meshswarm.actions.node_answer import watching_node
@@ -32,7 +34,7 @@ from meshswarm.formats import codec
 from meshswarm.formats.text_codes import COPYING, ROTATED, in_words
 from meshswarm.formats.wording import listed
 from meshswarm.ids import NodeId, TaskId
-from meshswarm.model.kept_logs import KEPT_DAYS, LIST_KEPT, READ_KEPT, KeptLog, KeptRequest
+from meshswarm.model.kept_logs import KEPT_DAYS, LIST_KEPT, READ_KEPT, KeptLog, KeptRequest, LogCopy
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.task import Task, TaskState
 from meshswarm.pacing.wall_clock import now_ms
@@ -108,7 +110,7 @@ async def read_logs(
     for guess in guesses(view, request.targets):
         tell(note(guess))
     tell_limits(kept, request.since_ms, tell)
-    reader = _Reader(client, request, deliver, tell, kept.logs)
+    reader = _Reader(client, request, deliver, tell, kept)
     try:
         async with asyncio.TaskGroup() as group:
             reader.start(group, view)
@@ -131,7 +133,19 @@ async def _kept_for(client: Client, view: View, request: LogRequest) -> Kept:
         ]
     if request.since_ms is not None:  # also the services that these stacks no longer have
         targets += request.stacks
-    return await find_kept_logs(client, view, targets, request.since_ms) if targets else Kept()
+    others = later_tasks(view, [x for x in request.targets if x not in targets], ())
+    doubted = [task.id for task in others if _may_need_copy(view, task)]
+    if not targets:
+        return Kept(copies=await find_copies(client, view, doubted))
+    return await find_kept_logs(client, view, targets, request.since_ms, doubted)
+
+
+def _may_need_copy(view: View, task: Task) -> bool:
+    """Return whether the task's node is away, or has been since the task was created."""
+    node = view.nodes.get(task.node_id or NodeId(""))
+    if node is None or why_unreadable(view, task):
+        return True
+    return not task.is_live and max(node.incarnation, *node.downs_ms, 0) > task.created_at_ms
 
 
 class _Reader:
@@ -143,9 +157,12 @@ class _Reader:
         request: LogRequest,
         deliver: Deliver,
         tell: Tell,
-        kept: Mapping[TaskId, KeptLog],
+        kept: Kept,
     ) -> None:
-        self._kept = kept
+        self._kept, self._copies = kept.logs, kept.copies
+        self._nodes = {key: copy.node_name for key, copy in kept.copies.items()}
+        self._why_copied: dict[TaskId, str] = {}
+        """The tasks whose copies are read without asking their nodes, each with the reason."""
         self._client, self._request, self._deliver, self._tell = client, request, deliver, tell
         self._view = View()
         self._labels: dict[TaskId, str] = {}
@@ -163,11 +180,11 @@ class _Reader:
         chosen |= {task.id: task for task in later_tasks(view, request.targets, request.stacks)}
         fresh = [task for task in chosen.values() if task.id not in self._labels]
         fresh.sort(key=lambda task: task.created_at_ms)
-        self._labels |= labels(view, fresh, self._labels.values())
+        self._labels |= labels(view, fresh, self._labels.values(), self._nodes)
         readable = self._readable(fresh)
         # Kept logs are opened only when the output has reached their time, so they need no buffer.
-        waiting = [task for task in readable if task.id in self._kept and not request.follow]
-        readable = [task for task in readable if task.id not in self._kept or request.follow]
+        waiting = [task for task in readable if self._waits(task)]
+        readable = [task for task in readable if not self._waits(task)]
         readers_left = TASKS_MAX - len(self._readers)
         if len(readable) > readers_left:
             some = f"the newest {readers_left} of {len(readable)} tasks"
@@ -178,17 +195,24 @@ class _Reader:
                 self._read(task, request.tail if is_first else None), name=f"logs of {task.id}"
             )
 
+    def _waits(self, task: Task) -> bool:
+        return not self._request.follow and (task.id in self._kept or task.id in self._why_copied)
+
     def _readable(self, tasks: Sequence[Task]) -> list[Task]:
         """Return the tasks whose nodes have lines, and warn of the lines that are missing."""
         readable, gaps = [], defaultdict(list)
         for task in tasks:
-            kept = self._kept.get(task.id)
-            if kept and kept.gap and not kept.size_bytes and task.id in self._view.last_words:
+            kept, copy = self._kept.get(task.id), self._copies.get(task.id)
+            why = why_unreadable(self._view, task)
+            if copy and (copy.is_ahead or kept is copy or (why and not kept)):
+                self._why_copied[task.id] = why_away(self._view, task) or REMOVED
+                readable.append(task)
+            elif kept and kept.gap and not kept.size_bytes and task.id in self._view.last_words:
                 self._fill_gap(task, kept.gap)
             elif kept:
                 gaps[kept.gap].append(self._labels[task.id])
                 readable += [task] if kept.size_bytes else []
-            elif why := why_unreadable(self._view, task):
+            elif why:
                 self._fill_gap(task, why)
             else:
                 readable.append(task)
@@ -202,29 +226,61 @@ class _Reader:
         self._tell(warning(f"the log of {names} {lacks} lines: {in_words(gap)}"))
 
     async def _read(self, task: Task, tail: int | None) -> None:
-        client, request, name = self._client, self._request, self._labels[task.id]
-        lines, chunk = self._lines_of(task, tail), None
         try:
-            if task.id in self._kept and not request.follow:
+            if self._waits(task):
                 await self._readers.reached(task.id, task.created_at_ms)
-            async with aclosing(lines) as chunks:
+            if why := self._why_copied.get(task.id) or await self._read_own(task, tail):
+                await self._read_copy(task, tail, why)
+        finally:
+            self._readers.leave(task.id)
+
+    async def _read_own(self, task: Task, tail: int | None) -> str:
+        """Read the log from the task's node. Return why, if none of it could be read."""
+        client, request, name, chunk = self._client, self._request, self._labels[task.id], None
+        try:
+            async with aclosing(self._lines_of(task, tail)) as chunks:
                 async with watching_node(client, task, name, self._tell, is_quiet=request.follow):
                     chunk = await anext(chunks, None)
                 while chunk is not None:
-                    if chunk.gap:
-                        self._tell_gap(name, chunk.gap)
-                    at_ms = self._take(task, chunk)
-                    await self.pass_on()
-                    if not request.follow:
-                        await self._readers.reached(task.id, at_ms)
+                    await self._pass_chunk(task, chunk)
                     chunk = await anext(chunks, None)
         except MeshswarmError as error:  # one dead node must not hide the output of the others
             if chunk is None:
-                self._fill_gap(task, self._why(task, error))
+                return self._why(task, error)
+            self._tell(warning(f"the log of {name} breaks off: {self._why(task, error)}"))
+        return ""
+
+    async def _read_copy(self, task: Task, tail: int | None, why: str) -> None:
+        """Read the log from a manager's copy, or else the last words, and say what is missing."""
+        name, chunk, copy = self._labels[task.id], None, self._copies.get(task.id)
+        if copy is None or task.id not in self._why_copied:  # it may have grown meanwhile
+            copy = (await find_copies(self._client, self._view, [task.id])).get(task.id, copy)
+        if copy is None or not (copy.size_bytes or (copy.is_finished and not copy.gap)):
+            self._fill_gap(task, why)
+            return
+        if (doubt := doubt_about(copy, why)) and not self._wants_nothing_of(task):
+            self._tell(warning(f"the log of {name} may lack lines: {in_words(doubt)}"))
+        try:
+            async with aclosing(read_copy(self._client, copy, tail)) as chunks:
+                async for chunk in chunks:
+                    await self._pass_chunk(task, chunk)
+        except MeshswarmError as error:
+            if chunk is None:
+                self._fill_gap(task, f"{why}, and its copy cannot be read: {error.message}")
             else:
-                self._tell(warning(f"the log of {name} breaks off: {self._why(task, error)}"))
-        finally:
-            self._readers.leave(task.id)
+                self._tell(warning(f"the log of {name} breaks off: {error.message}"))
+            return
+        for words in () if copy.is_finished else kept_lines(self._view, task, tail):
+            if (words.at_ms or 0) > copy.until_ms:
+                self._take(task, words, is_kept=True)
+
+    async def _pass_chunk(self, task: Task, chunk: TaskLines) -> None:
+        if chunk.gap:
+            self._tell_gap(self._labels[task.id], chunk.gap)
+        at_ms = self._take(task, chunk)
+        await self.pass_on()
+        if not self._request.follow:
+            await self._readers.reached(task.id, at_ms)
 
     async def _lines_of(self, task: Task, tail: int | None) -> AsyncGenerator[TaskLines]:
         """Yield the task's log; the kept one if the task was removed, even just now."""
@@ -254,20 +310,23 @@ class _Reader:
             return f"its node does not answer: {node.message}"
         return error.message
 
-    def _fill_gap(self, task: Task, why: str) -> None:
-        """Warn that the task's log is missing, and add its last words."""
+    def _wants_nothing_of(self, task: Task) -> bool:
         request, status = self._request, task.status
         has_ended = TaskState.COMPLETE <= status.state < TaskState.LOST
-        if has_ended and (request.tail == 0 or status.since_ms < (request.since_ms or 0)):
-            return  # none of its lines are wanted
+        return has_ended and (request.tail == 0 or status.since_ms < (request.since_ms or 0))
+
+    def _fill_gap(self, task: Task, why: str) -> None:
+        """Warn that the task's log is missing, and add its last words."""
+        if self._wants_nothing_of(task):
+            return
         self._tell(warning(gap_text(self._view, task, self._labels[task.id], why)))
-        for chunk in kept_lines(self._view, task, request.tail):
+        for chunk in kept_lines(self._view, task, self._request.tail):
             self._take(task, chunk, is_kept=True)
 
     def _take(self, task: Task, chunk: TaskLines, *, is_kept: bool = False) -> int:
         """Add the wanted lines of a chunk, and return the time of its end."""
-        node, label = node_name(self._view, task.node_id), self._labels[task.id]
-        now_s, at_ms = self._now_s(), None
+        node = self._nodes.get(task.id) or node_name(self._view, task.node_id)
+        label, now_s, at_ms = self._labels[task.id], self._now_s(), None
         for at_ms, text in chunk.timed():
             if self._request.wants(at_ms, text):
                 line = Line(
@@ -301,7 +360,7 @@ class _Reader:
 
 # --- the logs that nodes keep of removed tasks ----------------------------------------------------
 
-ANSWER_S, ASKED_TOGETHER = 5.0, 32
+ASKED_TOGETHER = 32
 
 
 @frozen
@@ -312,6 +371,8 @@ class Kept:
     silent: Sequence[str] = ()
     older: Sequence[KeptLog] = ()
     """The logs that ended before the time that was asked for."""
+    copies: Mapping[TaskId, LogCopy] = Factory(dict)
+    """The managers' copies. Those that stand in for a removed task's log are in `logs` too."""
 
     def knows(self, target: str) -> bool:
         """Return whether the name means a removed task, even if none of its lines are wanted."""
@@ -327,9 +388,13 @@ class Kept:
 
 
 async def find_kept_logs(
-    client: Client, view: View, targets: Sequence[str], since_ms: int | None = None
+    client: Client,
+    view: View,
+    targets: Sequence[str],
+    since_ms: int | None = None,
+    more_copies: Sequence[TaskId] = (),
 ) -> Kept:
-    """Return the kept logs of these names.
+    """Return the kept logs and the copies of these names, and the copies of further tasks.
 
     A service that was removed and deployed again has its earlier logs only with `since_ms`.
     """
@@ -342,19 +407,36 @@ async def find_kept_logs(
             async with turns, asyncio.timeout(ANSWER_S):
                 link = await client.reach(node.id)
                 reply = await link.call(LIST_KEPT, body, timeout_s=ANSWER_S)
-                found.extend(codec.decode(b"".join(reply.payloads), list[KeptLog], lenient=True))
+                rows = codec.decode(b"".join(reply.payloads), list[KeptLog], lenient=True)
+            found.extend(row for row in rows if row.task.node_id in (node.id, None))
             silent.discard(node.name)
 
-    away = (NodeState.DOWN, NodeState.SUSPECT)
     async with asyncio.TaskGroup() as group:
-        for node in (server for server in view.servers() if server.state not in away):
+        for node in (server for server in view.servers() if server.state not in AWAY):
             group.create_task(ask(node), name="kept logs")
+        copies = await find_copies(client, view, [*targets, *more_copies])
     found = [x for x in found if x.gap != COPYING or x.task.id not in view.tasks]  # read it live
+    found = _with_copies(view, found, copies)
     if since_ms is None:
         present = view.service_ids
         found = [x for x in found if present.get(x.task.service_name) in (None, x.task.service_id)]
     logs = {log.task.id: log for log in found if log.kept_at_ms >= (since_ms or 0)}
-    return Kept(logs, sorted(silent), [log for log in found if log.task.id not in logs])
+    return Kept(logs, sorted(silent), [log for log in found if log.task.id not in logs], copies)
+
+
+def _with_copies(
+    view: View, found: Sequence[KeptLog], copies: Mapping[TaskId, LogCopy]
+) -> list[KeptLog]:
+    """Return the logs, with a copy in place of each removed log that its node does not offer."""
+    logs = {log.task.id: log for log in found}
+    for key, copy in copies.items():
+        if (own := logs.get(key)) is None:
+            is_needed = key not in view.tasks and (copy.size_bytes or why_away(view, copy.task))
+        else:
+            is_needed = copy.size_bytes and not own.size_bytes and own.gap != COPYING
+        if is_needed:
+            logs[key] = copy
+    return list(logs.values())
 
 
 def tell_limits(kept: Kept, since_ms: int | None, tell: Tell) -> None:

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapp
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import Literal, Protocol
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.errors import MeshswarmError
@@ -63,6 +63,10 @@ class LogLine:
     text: str
     at_ms: int | None
     """When the line was written; None if the runtime does not know."""
+    end: int = field(default=0, eq=False)
+    """The offset behind the line in its stream's file; 0 if `at_ms` is exact and never changes."""
+    is_open: bool = field(default=False, eq=False)
+    """Whether the line has no line end yet, so that a running task may still add to it."""
 
 
 @frozen(kw_only=True)

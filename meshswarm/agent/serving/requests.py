@@ -105,16 +105,17 @@ def serve_logs(
                 if fullness.is_reached_by(group):
                     is_full = True
                     if tail is None:
-                        yield _gap(ROTATED)
+                        yield gap_chunk(ROTATED)
         except DamagedLog as damage:
-            yield _gap(damage.message)
+            yield gap_chunk(damage.message)
         if is_full and not follow and count < (tail or 0):
-            yield _gap(ROTATED)
+            yield gap_chunk(ROTATED)
 
     endpoint.on_stream(LOGS_METHOD, answer, roles={PeerRole.MANAGER})
 
 
-def _gap(why: str) -> Chunk:
+def gap_chunk(why: str) -> Chunk:
+    """Return the message that says why a log may lack lines."""
     return Chunk({"stream": "stdout", "lines": [], "at_ms": None, "times": [], "gap": why})
 
 

@@ -10,10 +10,12 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from itertools import islice
 
+from meshswarm.actions.logs.copies import doubt_about, find_copies, read_copy
 from meshswarm.actions.logs.order import REMOVED, gap_text, kept_lines, why_unreadable
 from meshswarm.answers import TaskLines
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.stream import SHARE_OF_TURN
+from meshswarm.client import Client
 from meshswarm.errors import MeshswarmError, NotFound
 from meshswarm.ids import TaskId
 from meshswarm.model.task import Task, TaskState
@@ -172,7 +174,7 @@ class Logs:
             if problem != reported:
                 feed.add(since_ms or now_ms(), replica, reported := problem)
             await asyncio.sleep(RETRY_S)
-        if since_ms is None:
+        if since_ms is None and not await _add_copy(feed, client, self._backend.view, task, why):
             _fill_gap(feed, self._backend.view, task, why)
 
 
@@ -183,6 +185,23 @@ def _note_silence(feed: _Feed, view: View) -> None:
     before, feed.silent = feed.silent, {node.name for node in nodes if node}
     for name in sorted(feed.silent - before):
         feed.add(now_ms(), "", f"{name} does not answer, so the output there cannot be read")
+
+
+async def _add_copy(feed: _Feed, client: Client, view: View, task: Task, why: str) -> bool:
+    """Add the last lines of a manager's copy of the task's log. Return whether there are any."""
+    copy = (await find_copies(client, view, [task.id])).get(task.id)
+    if copy is None or not copy.size_bytes:
+        return False
+    try:
+        chunks = [chunk async for chunk in read_copy(client, copy, TAIL)]
+    except MeshswarmError:
+        return False  # the caller notes that the log is missing
+    replica = replica_name(view, task)
+    for chunk in chunks:
+        _add(feed, replica, chunk)
+    if doubt := doubt_about(copy, why):
+        feed.add(copy.until_ms, replica, f"the log on {copy.node_name} may lack lines: {doubt}")
+    return True
 
 
 def _fill_gap(feed: _Feed, view: View, task: Task, why: str) -> None:

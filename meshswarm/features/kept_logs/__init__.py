@@ -1,1 +1,1 @@
-"""Keep the logs of removed tasks for some days, in a bounded folder of their node."""
+"""Keep logs for some days: those of removed tasks on their node, and a copy of all on a manager."""

@@ -9,7 +9,7 @@ import json
 import threading
 import zlib
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -30,14 +30,16 @@ from meshswarm.model.kept_logs import (
     KEPT_BYTES,
     KEPT_DAYS,
     KEPT_TASKS,
+    LIST_COPIES,
     LIST_KEPT,
+    READ_COPY,
     READ_KEPT,
     TASK_BYTES,
     TASK_LINES,
     KeptLog,
     KeptRequest,
 )
-from meshswarm.model.task import DesiredState, Task, TaskState
+from meshswarm.model.task import DesiredState, Reason, Task, TaskState
 from meshswarm.model.volume import MountKind
 from meshswarm.pacing.wall_clock import now_ms
 
@@ -51,6 +53,8 @@ REMOVAL_WAITS_S = 10.0
 """How long a volume that takes an ended container with it waits for the copy of the log."""
 
 VANISHED = "its container was removed before its log could be copied"
+
+NO_SPACE = "newer logs needed the space"
 
 TIDY_S, TOGETHER, PIECE_BYTES = 3_600.0, 4, 256 << 10
 
@@ -69,8 +73,7 @@ class _End:
         """Add these lines, and drop the oldest pieces for them."""
         if not group:
             return
-        text = "".join(json.dumps([line.stream, line.at_ms, line.text]) + "\n" for line in group)
-        self.pieces.append((len(group), data := gzip.compress(text.encode(), 1, mtime=0)))
+        self.pieces.append((len(group), data := packed(group)))
         self.lines, self.size_bytes = self.lines + len(group), self.size_bytes + len(data)
         while self.lines - self.pieces[0][0] >= TASK_LINES or self.size_bytes > TASK_BYTES:
             lines, data = self.pieces.popleft()
@@ -249,20 +252,18 @@ class LogKeeper:
 
     async def _tidy(self) -> None:
         """Delete the logs beyond the limits. A description stays longer, to say so."""
-        bytes_left = KEPT_BYTES // 8 if self._low_disk() else KEPT_BYTES
-        oldest_ms = self._expiry_ms() - KEPT_DAYS * 86_400_000
-        for number, row in enumerate(_by_worth(self._kept.values())):
-            bytes_left -= row.size_bytes
-            if row.kept_at_ms < oldest_ms or number >= 2 * KEPT_TASKS:
+        is_low = bool(self._low_disk())
+        for row, is_expired in beyond_limits(self._kept.values(), self._expiry_ms(), is_low=is_low):
+            if is_expired:
                 await self._delete(row)
-            elif row.size_bytes and (bytes_left < 0 or number >= KEPT_TASKS):
-                await self._put(evolve(row, size_bytes=0, gap="newer logs needed the space"), b"")
+            else:
+                await self._put(evolve(row, size_bytes=0, gap=NO_SPACE), b"")
 
     def _uncopied(self, wanted: KeptRequest) -> list[KeptLog]:
         """Return a stand-in for each wanted log whose copy is due, but not listed yet."""
         due = (x.task for x in self._known.values() if x.is_going and not x.copied.is_set())
         unlisted = (task for task in due if task.id not in self._kept)
-        return _meant((KeptLog(task=x, kept_at_ms=now_ms(), gap=COPYING) for x in unlisted), wanted)
+        return meant((KeptLog(task=x, kept_at_ms=now_ms(), gap=COPYING) for x in unlisted), wanted)
 
     async def tell_list(self, request: Request) -> Reply:
         """Answer `LIST_KEPT`. Readers get the log of a task that stays from its container."""
@@ -275,7 +276,7 @@ class LogKeeper:
         present = {
             key for key, known in self._known.items() if known.is_assigned and not known.is_going
         }
-        rows = [copy for copy in _meant(self._kept.values(), wanted) if copy.task.id not in present]
+        rows = [copy for copy in meant(self._kept.values(), wanted) if copy.task.id not in present]
         rows += self._uncopied(wanted)
         return Reply(None, in_parts(await asyncio.to_thread(codec.encode, rows)))
 
@@ -283,21 +284,36 @@ class LogKeeper:
         """Answer `READ_KEPT` with the same chunks as the log of a present task has."""
         wanted = codec.structure(request.body, KeptRequest)
         await self._is_loaded.wait()
-        meant = _meant(self._kept.values(), wanted)
-        if not (rows := [copy for copy in meant if copy.size_bytes or not copy.gap]):
+        rows = [row for row in meant(self._kept.values(), wanted) if row.size_bytes or not row.gap]
+        if not rows:
             raise NotFound("its log was removed from its node")
-        if not rows[0].size_bytes:
-            return
-        groups = _lines(self._folder / f"{rows[0].task.id}.gz", wanted.tail)
+        async for group in self._groups(rows[0], wanted.tail):
+            for chunk in chunks_of(group):
+                yield chunk
+
+    def has_lines(self, task_id: TaskId) -> bool:
+        """Return whether lines of this task are kept."""
+        return task_id in self._kept and self._kept[task_id].size_bytes > 0
+
+    async def lines_of(self, task_id: TaskId, tail: int | None) -> AsyncGenerator[list[LogLine]]:
+        """Yield the lines of a removed task, as `Runtime.logs` did. Without a log it had none."""
+        if (row := self._kept.get(task_id)) is not None:
+            async for group in self._groups(row, tail):
+                yield group
+            if row.gap:
+                raise DamagedLog(Reason.RUNTIME_UNAVAILABLE, row.gap)
+
+    async def _groups(self, row: KeptLog, tail: int | None) -> AsyncGenerator[list[LogLine]]:
+        groups = _lines(self._folder / f"{row.task.id}.gz", tail)
         try:
-            while group := await asyncio.to_thread(next, groups, None):
-                for chunk in chunks_of(group):
-                    yield chunk
+            while row.size_bytes and (group := await asyncio.to_thread(next, groups, None)):
+                yield group
         except (OSError, EOFError, ValueError, zlib.error) as error:
             raise Corrupt(f"its kept log cannot be read: {error}") from error
 
 
-def _meant(rows: Iterable[KeptLog], wanted: KeptRequest) -> list[KeptLog]:
+def meant[T: KeptLog](rows: Iterable[T], wanted: KeptRequest) -> list[T]:
+    """Return the logs that the request names, and that its caller may read."""
     return [
         row
         for row in rows
@@ -306,7 +322,21 @@ def _meant(rows: Iterable[KeptLog], wanted: KeptRequest) -> list[KeptLog]:
     ]
 
 
-def _by_worth(rows: Iterable[KeptLog]) -> list[KeptLog]:
+def beyond_limits[T: KeptLog](
+    rows: Iterable[T], expiry_ms: int, *, is_low: bool
+) -> Iterator[tuple[T, bool]]:
+    """Yield each log whose lines must go, and whether its description must go too."""
+    bytes_left = KEPT_BYTES // 8 if is_low else KEPT_BYTES
+    oldest_ms = expiry_ms - KEPT_DAYS * 86_400_000
+    for number, row in enumerate(_by_worth(rows)):
+        bytes_left -= row.size_bytes
+        if row.kept_at_ms < oldest_ms or number >= 2 * KEPT_TASKS:
+            yield row, True
+        elif row.size_bytes and (bytes_left < 0 or number >= KEPT_TASKS):
+            yield row, False
+
+
+def _by_worth[T: KeptLog](rows: Iterable[T]) -> list[T]:
     """Sort the logs so that the oldest ones of the stack that takes the most space come last."""
     shares, ranked = defaultdict[str | None, float](float), []
     for row in sorted(rows, key=lambda log: -log.kept_at_ms):
@@ -323,10 +353,23 @@ def _lines(path: Path, tail: int | None) -> Iterator[list[LogLine]]:
         file.seek(0)
         deque(islice(file, skipped), maxlen=0)
         while some := file.readlines(PIECE_BYTES):
-            yield [LogLine(stream=x[0], at_ms=x[1], text=x[2]) for x in map(json.loads, some)]
+            yield list(map(unpacked, some))
+
+
+def packed(lines: Iterable[LogLine]) -> bytes:
+    """Return these lines as one member of a gzip file."""
+    rows = ([x.stream, x.at_ms, x.text, *([x.end] if x.end else [])] for x in lines)
+    return gzip.compress("".join(json.dumps(row) + "\n" for row in rows).encode(), 1, mtime=0)
+
+
+def unpacked(text: bytes) -> LogLine:
+    """Return one line of such a file. Raises `ValueError`."""
+    stream, at_ms, line, *end = json.loads(text)
+    return LogLine(stream=stream, at_ms=at_ms, text=line, end=end[0] if end else 0)
 
 
 # Each client may read the kept logs of the stacks that it may see.
 METHODS = dict.fromkeys(
-    (LIST_KEPT, READ_KEPT), NodeMethod(need=Need(AccessRole.VIEW), is_by_stack=True)
+    (LIST_KEPT, READ_KEPT, LIST_COPIES, READ_COPY),
+    NodeMethod(need=Need(AccessRole.VIEW), is_by_stack=True),
 )

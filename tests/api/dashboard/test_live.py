@@ -5,16 +5,18 @@ import gc
 import json
 import sys
 from contextlib import AsyncExitStack, aclosing
+from unittest.mock import AsyncMock
 
 import pytest
 from attrs import evolve
 from markupsafe import Markup
 
+from meshswarm.answers import TaskLines
 from meshswarm.api.dashboard import drawing, live, logs
 from meshswarm.api.dashboard.drawing import Kind, Subject, drawing_of
 from meshswarm.api.dashboard.models.survey import Scene, surveyed
 from meshswarm.model.access import Access
-from meshswarm.model.kept_logs import KeptLine, LastWords
+from meshswarm.model.kept_logs import KeptLine, LastWords, LogCopy
 from meshswarm.model.task import TaskState, TaskStatus
 from tests.support.builders import NOW_MS
 from tests.support.clusters_shown import DAY_S, LED, calm, troubled, with_jobs
@@ -188,6 +190,23 @@ async def test_a_task_that_floods_its_log_is_followed_with_gaps(tmp_path):
         stage.written = ["line"] * 5_000
         async with aclosing(stage.dashboard.logs.events("shop_db", "")) as events:
             assert logs.KEPT_LINES == len(await next_with(events, "lines are left out"))
+
+
+async def test_the_copy_of_a_lost_log_is_shown_with_its_end(tmp_path, monkeypatch):
+    async def read_copy(*_):
+        yield TaskLines(stream="stdout", at_ms=5, lines=("copied",))
+
+    async with staged(tmp_path) as stage, on_socket(stage.backend) as http:
+        await http.get("/healthz")
+        stage.show(calm())
+        task = stage.view.tasks_of(stage.view.service_ids["shop_db"])[0]
+        lost = evolve(task, node_id="gone", status=TaskStatus(state=TaskState.LOST))
+        copy = LogCopy(task=lost, kept_at_ms=5, size_bytes=1, node_name="old", until_ms=5)
+        monkeypatch.setattr(logs, "find_copies", AsyncMock(return_value={lost.id: copy}))
+        monkeypatch.setattr(logs, "read_copy", read_copy)
+        stage.view = evolve(stage.view, tasks=stage.view.tasks.set(lost.id, lost))
+        async with aclosing(stage.dashboard.logs.events("shop_db", "")) as events:
+            assert [5, "1", "copied", "stdout"] in await next_with(events, "its copy ends at")
 
 
 async def test_the_last_words_of_a_forgotten_task_are_shown_with_a_note(tmp_path):

@@ -72,6 +72,8 @@ class LogReader:
         self._max_line = max_line
         self._rest = b""
         self._offset = self._first() if tail is None else self._tail_offset(tail)
+        self.open_end = 0
+        """The end of the last piece that was returned only because of `last`."""
 
     def close(self) -> None:
         """Close the file."""
@@ -97,12 +99,16 @@ class LogReader:
             *whole, self._rest = (self._rest + data).split(b"\n")
         found: list[tuple[int, str]] = []
         for line in whole:
-            end += len(line) + 1
-            found += ((end, piece.decode(errors="replace")) for piece in self._pieces(line))
+            for piece in self._pieces(line):
+                end += len(piece)
+                found.append((end, piece.decode(errors="replace")))
+            end += 1
+            found[-1] = (end, found[-1][1])
         while len(self._rest) > self._max_line or (self._rest and last and len(data) < READ_BYTES):
             piece = self._rest[: _boundary(self._rest, self._max_line)]
             self._rest = self._rest[len(piece) :]
             end += len(piece)
+            self.open_end = self.open_end if self._rest else end
             found.append((end, piece.decode(errors="replace")))
         return found
 
@@ -164,7 +170,7 @@ class TaskOutput:
         self._tail = tail
         self._since_ms = since_ms
         self._readers: dict[Stream, LogReader] | None = None
-        self._held: dict[Stream, list[tuple[int, str]]] = {stream: [] for stream in STREAMS}
+        self._held: dict[Stream, list[LogLine]] = {stream: [] for stream in STREAMS}
 
     def close(self) -> None:
         """Close the files."""
@@ -192,10 +198,19 @@ class TaskOutput:
         for stream, reader in self._readers.items():
             if not self._held[stream] and (lines := reader.lines(last=last)):
                 times = Times(self._dir.log(stream), self._dir.times(stream))
-                self._held[stream] = [(times.at(end), text) for end, text in lines]
+                self._held[stream] = [
+                    LogLine(
+                        stream=stream,
+                        text=text,
+                        at_ms=times.at(end),
+                        end=end,
+                        is_open=end == reader.open_end,
+                    )
+                    for end, text in lines
+                ]
         # A quiet stream must not run ahead of a busy one that still has older lines to read.
         ends = (
-            held[-1][0]
+            held[-1].at_ms or 0
             for name, held in self._held.items()
             if held and self._readers[name].has_news
         )
@@ -205,13 +220,9 @@ class TaskOutput:
     def _release(self, stream: Stream, until_ms: float) -> tuple[LogLine, ...]:
         """Return the held lines of a stream, up to the last one written by `until_ms`."""
         held = self._held[stream]
-        end = max((n for n, (at_ms, _) in enumerate(held, 1) if at_ms <= until_ms), default=0)
+        end = max((n for n, x in enumerate(held, 1) if (x.at_ms or 0) <= until_ms), default=0)
         self._held[stream] = held[end:]
-        return tuple(
-            LogLine(stream=stream, text=text, at_ms=at_ms)
-            for at_ms, text in held[:end]
-            if at_ms >= self._since_ms
-        )
+        return tuple(line for line in held[:end] if (line.at_ms or 0) >= self._since_ms)
 
 
 class LogTender:

@@ -258,4 +258,5 @@ def held_of(task_dir: TaskDir, life: Life, record: Record | None) -> Held:
         address=LOOPBACK,
         grace_s=spec.stop_grace_period_s,
         stop_after_s=spec.stop_after_s,
+        log_files=(str(task_dir.log("stdout")), str(task_dir.log("stderr"))),
     )

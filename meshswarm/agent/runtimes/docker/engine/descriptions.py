@@ -137,6 +137,7 @@ def held_of(container: Mapping[str, Any]) -> Held | None:
         has_unnamed_volumes=_has_unnamed_volumes(container),
         has_terminal=bool(container["Config"].get("Tty")),
         hooks=labels.get(HOOKS_LABEL, ""),
+        log_files=(path,) if (path := container.get("LogPath")) else (),
     )
 
 

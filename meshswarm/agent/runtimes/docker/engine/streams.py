@@ -9,7 +9,7 @@ from typing import Any
 
 import requests
 import urllib3
-from attrs import define
+from attrs import define, evolve
 from docker.types import CancellableStream
 
 from meshswarm.agent.runtimes.docker.engine import descriptions
@@ -86,7 +86,7 @@ class Latest:
         """Yield the lines without a line feed, once nothing more will come."""
         for stream, reached in self._reached.items():
             if reached.rest:
-                yield self._cut(stream, len(reached.rest))
+                yield evolve(self._cut(stream, len(reached.rest)), is_open=True)
 
     @staticmethod
     def _was_read(reached: _Reached, stamp: bytes) -> bool:
