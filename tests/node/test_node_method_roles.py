@@ -24,7 +24,8 @@ LOWEST_ROLE = {
         "backup.make backup.read backup.remove build.put build.run disk.remove image.export "
         "image.fetch image.put paths.look project.halt project.remove project.resume "
         "registry.check copy.read_opened copy.remove_replaced standby.examine "
-        "restore.discard restore.put restore.stage standby.remove_aside"
+        "restore.discard restore.put restore.stage standby.remove_aside "
+        "folder.apply folder.look folder.return folder.upload"
     ),
     AccessRole.ADMIN: (
         "disk.build_cache image.tidy overlay.try repository.check repository.open "
