@@ -128,7 +128,7 @@ That is enough for a grace period, two operations of the runtime and some failed
 """
 
 WORK = "work"
-"""The command of a task that ends by itself."""
+"""The command of a plain process that ends by itself. An image may mean anything by it."""
 
 WORK_MS = (200, 3_000)
 """The shortest and longest time until such a task ends."""
@@ -244,7 +244,7 @@ class Host:
     def work(self, task_id: TaskId) -> None:
         """Let a task that has just started end by itself later, if it has the command `WORK`."""
         spec = self.specs[task_id]
-        if spec.command is None or spec.command[0] != WORK:
+        if spec.image or not spec.command or spec.command[0] != WORK:
             return
         code = 1 if self.rng.random() < FAILING_SHARE else 0
         self.clock.after(self.rng.randrange(*WORK_MS), lambda: self._end(task_id, code))

@@ -78,6 +78,8 @@ EMPTY = f"{WEB}, x-meshswarm: {{volumes: {{on_lost_node: empty}}}}"
         (AUTO, {"web": WEB, "x": PINNED % "c"}, ("fails", "stays_down")),
         (AUTO, {"x": PINNED % "nowhere"}, ("fails", "not_running")),
         (AUTO, {"x": SPREAD}, ("survives", "fewer_replicas")),
+        (AUTO, {"web": f"{WEB}, command: []"}, ("survives",)),
+        (AUTO, {"web": f"{WEB}, command: work"}, ("survives",)),
         (AUTO, {"cache": f"{CACHE}, command: redis-server {SYNCED}"}, ("survives",)),
     ],
 )
