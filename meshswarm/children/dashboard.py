@@ -41,7 +41,7 @@ lazy from meshswarm.actions.volumes.survey import forget
 lazy from meshswarm.actions.waiting.lines import Lines
 lazy from meshswarm.actions.waiting.wait import LINES_MAX
 lazy from meshswarm.compose.load import UNNAMED, Loaded, load_pasted
-lazy from meshswarm.forecast.forecast import Forecast, forecast
+lazy from meshswarm.forecast.forecast import Forecast, forecast_with_view
 lazy from meshswarm.forecast.serving_chart import NOBODY, SlotRow, slot_rows
 lazy from meshswarm.formats.wording import count
 lazy from meshswarm.model.node import Availability
@@ -185,10 +185,11 @@ def what_if(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, objec
             return
         kill, drain = ([node], []) if order["event"] == "kill" else ([], [node])
         question = question_of(view, answers, kill=kill, drain=drain)
-        found = forecast(view, question, now_ms())
+        found, end = forecast_with_view(view, question, now_ms())
         # Tasks that fail and restart by themselves are not part of the answer.
         rows = [row for row in slot_rows(found) if row.served]
-        shown = {"node": node, **outcome(found, rows)}
+        shown = {"node": node, "staying": staying_on(end, node) if drain else []}
+        shown |= outcome(found, rows)
         if not number:
             shown |= {
                 "down_ms": question.policy.down_ms if kill else 0,
@@ -196,6 +197,15 @@ def what_if(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, objec
                 "span_ms": question.span_ms,
             }
         yield "other" if number else "forecast", shown
+
+
+def staying_on(view: View, node: str) -> list[str]:
+    """Return the services that still have a replica on the node. Runs of jobs end by themselves."""
+    live = (task for task in view.tasks_on(view.find_node(node).id) if task.is_live and task.slot)
+    specs = (
+        view.services[task.service_id].spec for task in live if task.service_id in view.services
+    )
+    return sorted({spec.name for spec in specs if not spec.mode.is_job})
 
 
 def all_verdicts(options: Caller) -> Iterator[tuple[str, object]]:

@@ -247,7 +247,7 @@ def quorum_of(backend: Backend) -> Quorum:
     peers = {peer.id: peer for peer in backend.manager.membership.managers}
     voters = [peers[voter] for voter in status.conf.voters if voter in peers]
     leader = status.leader and (peers[status.leader].name if status.leader in peers else "?")
-    others = (peer for peer in voters if peer.id != endpoint.id and not leader)
+    others = (peer for peer in voters if peer.id != endpoint.id)
     return Quorum(
         me=backend.settings.node.name,
         leader=leader,

@@ -79,7 +79,7 @@ async def _answer(request: Request) -> Response:
             verdicts[outcome["node"]] = verdict(outcome)
             pieces = [rail("…")]
             if kind == "forecast":
-                drawn, said = chart_of(outcome), _sentence(outcome)
+                drawn, said = chart_of(outcome), sentence(outcome)
                 pieces.append(answer(outcome=outcome, chart=drawn, said=said))
             await push(pieces_event(pieces))
 
@@ -93,7 +93,7 @@ async def _answer(request: Request) -> Response:
     return Pushing(work)
 
 
-def _sentence(outcome: Outcome) -> tuple[str, str]:
+def sentence(outcome: Outcome) -> tuple[str, str]:
     """Return what matters, and what is fine."""
     harm = harm_of(outcome)
     if not outcome["has_quorum"]:
@@ -101,6 +101,10 @@ def _sentence(outcome: Outcome) -> tuple[str, str]:
             f"The managers lose their majority. {harm}",
             "What runs goes on; nothing is replaced.",
         )
+    if staying := outcome.get("staying"):
+        stays = f"The drain does not end: {named(staying, 'stays', 'stay')} on {outcome['node']}."
+        why = "No other node has the data, the capacity or the labels that are needed."
+        return f"{stays} {harm}".rstrip(), why
     if harm:
         return harm, "All else goes on."
     return "No service has an outage.", "" if outcome["rows"] else "No task moves."
@@ -174,6 +178,8 @@ def verdict(outcome: Outcome) -> tuple[str, str]:
         return "down", "no majority"
     if out:
         return "down", f"{out} {'stays' if out == 1 else 'stay'} down"
+    if outcome.get("staying"):
+        return "warn", "does not end"
     if short:
         return "warn", f"{short} {'stays' if short == 1 else 'stay'} short"
     if away:

@@ -3,8 +3,8 @@
 import json
 
 from meshswarm.api.dashboard import what_if
-from meshswarm.children.dashboard import outcome
-from meshswarm.forecast.forecast import Managers, Question, forecast
+from meshswarm.children.dashboard import outcome, staying_on
+from meshswarm.forecast.forecast import Managers, Question, forecast, forecast_with_view
 from meshswarm.forecast.serving_chart import slot_rows
 from meshswarm.formats.wording import span
 from meshswarm.model.node import Availability
@@ -64,3 +64,13 @@ def test_new_and_removed_slots_are_no_outage():
         for slot, (moves, *kinds) in drawn(reported).items()
     }
     assert "" == what_if.harm_of(reported)
+
+
+def test_a_drain_does_not_end_while_a_service_has_no_other_place():
+    drain = Question(commands=(UpdateNode(node_id=N1.id, availability=Availability.DRAIN),))
+    for other, staying in ((N2, []), (node("n2", availability=Availability.PAUSE), ["one", "two"])):
+        found, end = forecast_with_view(view((N1, other), (ONE, TWO), TASKS), drain, NOW_MS)
+        assert staying == staying_on(end, "n1")
+    reported = outcome(found, slot_rows(found)) | {"node": "n1", "staying": staying}
+    assert "The drain does not end: one and two stay on n1." == what_if.sentence(reported)[0]
+    assert ("warn", "does not end") == what_if.verdict(reported)

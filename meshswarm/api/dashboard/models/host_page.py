@@ -13,6 +13,7 @@ from meshswarm.api.dashboard.models.hosts import (
     HostList,
     about_hosts,
     about_quorum,
+    about_unreached,
     fate_of_tasks,
     host_list,
     host_of,
@@ -224,7 +225,7 @@ def host_map(scene: Scene, search: str = "") -> HostMap:
 
 
 def _map_says(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
-    if found := about_hosts(hosts, scene.quorum):
+    if found := about_hosts(hosts, scene.quorum) or about_unreached(scene):
         return found
     if not hosts:
         return [Sentence(Tone.OFF, ("No node has reported yet.",))]

@@ -138,6 +138,15 @@ def about_quorum(quorum: Quorum) -> list[Sentence]:
     ]
 
 
+def about_unreached(scene: Scene) -> list[Sentence]:
+    """Return the answer for the seconds between the loss of a manager and the cluster's verdict."""
+    if not (names := scene.unreached):
+        return []
+    lead = (f"{scene.quorum.me} ", Stress("does not reach"), " ", *listed([*map(host_link, names)]))
+    rest = f"The cluster does not count {'it' if len(names) == 1 else 'them'} as down yet."
+    return [Sentence(Tone.WARN, (*lead, "."), rest)]
+
+
 def about_hosts(hosts: Sequence[Host], quorum: Quorum) -> list[Sentence]:
     """Return the problems of these hosts without their effects, unless there is no leader."""
     causes = sorted((fold.cause for host in hosts for fold in host.troubles), key=rank_of)

@@ -20,6 +20,7 @@ from meshswarm.api.dashboard.models.hosts import (
     Host,
     HostList,
     about_quorum,
+    about_unreached,
     host_list,
     hosts_of,
 )
@@ -255,6 +256,8 @@ def flag(scene: Scene) -> tuple[Tone, str]:
         return Tone.DOWN, f"{down:,} down"
     if any(tone_of(fold.cause) is not Tone.MOVE for fold in scene.troubles):
         return Tone.WARN, counted(len(scene.troubles), "problem")
+    if scene.unreached:
+        return Tone.WARN, f"{len(scene.unreached)} unreachable"
     return (Tone.MOVE, "not ready") if scene.troubles else (Tone.OK, "")
 
 
@@ -262,7 +265,8 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
     """Return the problems that `status` names, or that all is well."""
     survey = scene.survey
     if not scene.troubles:
-        return [*_without_trouble(survey, hosts), *about_takeovers(survey.view, survey.at_ms)]
+        calm = about_unreached(scene) or _without_trouble(survey, hosts)
+        return [*calm, *about_takeovers(survey.view, survey.at_ms)]
     services = [state for state in survey.listed if not state.service.spec.mode.is_job]
     running = sum(
         state.serving > 0 or state.condition is ServiceCondition.QUIET for state in services

@@ -195,10 +195,18 @@ def state_of(
     )
     state = _at_work(view, state, replicas)
     lead = min(problems, key=lambda x: (x.code not in OF_REPLICAS, not x.is_trouble), default=None)
+    if lead is None and service.id in view.runs:
+        return evolve(state, tiles=_without_ended(tiles))
     if lead is None or (not lead.is_trouble and state.cause):
         return state
     state = _with_problem(view, state, lead)
     return evolve(state, button=_remedy(view, state, replicas, lead))
+
+
+def _without_ended(tiles: Mapping[NodeId, Sequence[Tile]]) -> dict[NodeId, list[Tile]]:
+    """Return only the tiles of live tasks, for a run whose failures are no problem any more."""
+    live = {key: [tile for tile in some if tile.task.is_live] for key, some in tiles.items()}
+    return {node_id: some for node_id, some in live.items() if some}
 
 
 def _changed_ms(task: Task) -> int:

@@ -20,7 +20,7 @@ from meshswarm.api.dashboard.models.usage import Usage
 from meshswarm.features.alerts.decide.firing import firing
 from meshswarm.ids import JobId, NodeId, ServiceId
 from meshswarm.model.alert import Alert
-from meshswarm.model.node import Node
+from meshswarm.model.node import Node, NodeState
 from meshswarm.model.task import TaskState
 from meshswarm.reports.event_history import Event, node_past, service_past, task_past
 from meshswarm.reports.explain.group_words import switched
@@ -121,6 +121,12 @@ class Scene:
     def troubles(self) -> list[Fold]:
         """The causes that `status` counts, with their effects. All is well if there are none."""
         return [fold for fold in folded(self.problems) if fold.cause.is_trouble]
+
+    @property
+    def unreached(self) -> list[str]:
+        """The managers that this one does not reach, although the cluster counts them as ready."""
+        nodes = filter(None, map(self.survey.view.node_named, self.quorum.unreached))
+        return [node.name for node in nodes if node.state is NodeState.READY]
 
     @cached_property
     def of_nodes(self) -> dict[str, list[Fold]]:
