@@ -16,7 +16,7 @@ from attrs import frozen
 from meshswarm.actions.child import Caller, Order, connected, send, serve
 from meshswarm.actions.events import Event, Notice, Progress, Tell, info, warn
 from meshswarm.client import Client
-from meshswarm.errors import Conflict, Invalid, first_of
+from meshswarm.errors import Conflict, Invalid, NotFound, first_of
 from meshswarm.formats import codec
 from meshswarm.formats.generated_code import cached_methods
 from meshswarm.pacing.wall_clock import now_ms
@@ -28,7 +28,7 @@ lazy from meshswarm.actions.logs.choice import services_of
 lazy from meshswarm.actions.logs.order import Line
 lazy from meshswarm.actions.logs.read import LogRequest, read_logs
 lazy from meshswarm.actions.nodes.availability import set_availability
-lazy from meshswarm.actions.services import verbs
+lazy from meshswarm.actions.services import stopping, verbs
 lazy from meshswarm.actions.simulation import question_of, state_and_managers
 lazy from meshswarm.actions.stacks import rollback
 lazy from meshswarm.actions.stacks.deploy import deploy as deploy_stack
@@ -39,7 +39,7 @@ lazy from meshswarm.actions.stacks.verdicts import verdicts_of
 lazy from meshswarm.actions.standby import takeovers
 lazy from meshswarm.actions.volumes.survey import forget
 lazy from meshswarm.actions.waiting.lines import Lines
-lazy from meshswarm.actions.waiting.wait import LINES_MAX
+lazy from meshswarm.actions.waiting.wait import LINES_MAX, TABLES
 lazy from meshswarm.compose.load import UNNAMED, Loaded, load_pasted
 lazy from meshswarm.forecast.forecast import Forecast, forecast_with_view
 lazy from meshswarm.forecast.serving_chart import NOBODY, SlotRow, slot_rows
@@ -49,6 +49,7 @@ lazy from meshswarm.reports.explain.ways_out import outage_of
 lazy from meshswarm.reports.plain import plain
 lazy from meshswarm.reports.verdict import Verdict
 lazy from meshswarm.reports.wording import node_name
+lazy from meshswarm.store.lookups.stopped import started
 
 
 @frozen
@@ -98,6 +99,21 @@ async def restore(client: Client, name: str) -> None:
     await restoring.begin(client, restoring.planned(view, name))
 
 
+async def restart(client: Client, name: str, tell: Tell) -> None:
+    """Begin to restart a service, unless it has lost its replicas since the page was drawn."""
+    spec = started((await client.read(Table.SERVICES)).find_service(name, to_act=True).spec)
+    if not spec.replicas:
+        raise Conflict(f"{name} has no replicas to restart", hint=f"meshswarm scale {name}=1")
+    await verbs.restart(client, [name], wait_s=None, tell=tell)
+
+
+async def switch_stack(client: Client, stack: str, tell: Tell, *, is_on: bool) -> None:
+    """Begin to stop or to start the services of a stack."""
+    if not (names := stopping.lasting_services(await client.read(*TABLES), stack)):
+        raise NotFound(f"stack {stack} has no service to stop or start", hint="meshswarm stack ls")
+    await (stopping.start if is_on else stopping.stop)(client, names, wait_s=None, tell=tell)
+
+
 async def drill(client: Client) -> None:
     """Begin the drills of the newest backup."""
     await restoring.begin(client, restoring.planned_drills(await client.read(*restoring.TABLES)))
@@ -140,13 +156,17 @@ def actions_for(
     set_node = partial(begin, partial(set_availability, drain_s=0.0), [node])
     return {
         "service-scale": lambda: begin(verbs.scale, [(service, int(fields["replicas"]))]),
-        "service-restart": lambda: begin(verbs.restart, [service]),
+        "service-restart": lambda: restart(client, service, tell),
+        "service-stop": lambda: begin(stopping.stop, [service]),
+        "service-start": lambda: begin(stopping.start, [service]),
         "service-rollback": lambda: begin(verbs.rollback, service, int(fields["to"])),
         "service-pause": lambda: verbs.pause(client, service, tell=tell),
         "service-resume": lambda: begin(verbs.resume, service),
         "service-rm": lambda: begin(verbs.remove, [service]),
         "stack-rollback": lambda: go_back(with_secrets=False),
         "stack-rollback-secrets": lambda: go_back(with_secrets=True),
+        "stack-stop": lambda: switch_stack(client, stack, tell, is_on=False),
+        "stack-start": lambda: switch_stack(client, stack, tell, is_on=True),
         "stack-rm": lambda: begin(verbs.remove_stacks, [stack]),
         "git-sync": lambda: begin(sources.sync_source, source, None),
         "git-pause": lambda: sources.pause_source(client, source, is_paused=True),

@@ -5,6 +5,7 @@ from functools import partial
 
 from meshswarm.actions.events import Accepted, Event, Recorder, Result, Tell, ignore, warning
 from meshswarm.actions.services.change import Make, change
+from meshswarm.actions.stacks.changes import completed
 from meshswarm.actions.stacks.waiting_tasks import start_ended
 from meshswarm.actions.waiting.slots import WaitGoal
 from meshswarm.actions.waiting.wait import TABLES, WAIT_S
@@ -99,6 +100,16 @@ def dependencies_first(view: View, names: Iterable[str]) -> list[str]:
     """Sort the services. A dependency without replicas counts as met, so the order matters."""
     wanted = dict.fromkeys(view.find_service(name, to_act=True).spec.name for name in names)
     return sorted(wanted, key=lambda name: -len(dependents_of(view, [name])))
+
+
+def lasting_services(view: View, stack: str) -> list[str]:
+    """Return the services that stop and start with their stack, so that no migration runs again."""
+    specs, over = (service.spec for service in view.services_of(stack)), completed(view, stack)
+    return [
+        spec.name
+        for spec in specs
+        if not (spec.mode.is_job or spec.task.is_one_off or spec.name in over)
+    ]
 
 
 def _lasting(view: View, name: str) -> Service:

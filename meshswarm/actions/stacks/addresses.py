@@ -12,7 +12,7 @@ from meshswarm.ids import NodeId
 from meshswarm.model.entry import ENTRY, EntrySettings
 from meshswarm.model.network import Port
 from meshswarm.model.node import Node
-from meshswarm.model.service import Service
+from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.network.endpoints import Standing, carries_traffic, standing_of
 from meshswarm.store.view import View
 
@@ -44,6 +44,11 @@ def addresses_of(view: View, stack: str) -> dict[str, tuple[Address, ...]]:
     )
 
 
+def is_off(spec: ServiceSpec) -> bool:
+    """Return whether the service is stopped or scaled to 0, and nothing starts it by itself."""
+    return not spec.replicas and spec.autoscale is None
+
+
 def _answers(view: View, service: Service) -> bool:
     """Return whether a task serves, or a request would start one."""
     tasks = (task for task in view.tasks_of(service.id) if task.node_id is not None)
@@ -52,11 +57,12 @@ def _answers(view: View, service: Service) -> bool:
 
 
 def service_addresses(view: View, services: Iterable[Service]) -> dict[str, tuple[Address, ...]]:
-    """Return the same as `addresses_of`, for these services."""
+    """Return the same as `addresses_of`, for these services, unless they are off."""
     nodes = [node for node in view.sorted_nodes() if carries_traffic(node)]
     found = {
         service.spec.name: list(published(view, service, service.spec.task.ports))
         for service in services
+        if not is_off(service.spec)
     }
     if (entry := view.http_entries.get(ENTRY)) is not None and ENTRY in view.service_ids:
         for part in route(sources_of(view.services.values())):

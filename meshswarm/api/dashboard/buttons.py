@@ -7,11 +7,13 @@ from attrs import Factory, evolve, field, frozen
 from attrs.validators import in_
 
 from meshswarm.actions.checks.effect import Effect
+from meshswarm.actions.checks.git import notes_by_hand
 from meshswarm.api.dashboard.verbs import VERBS
 from meshswarm.control.volumes.host_volumes import data_for, is_lost
 from meshswarm.model.access import Access
 from meshswarm.model.job import Job
 from meshswarm.model.service import Service
+from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups.volumes import owner_of, places_of
 from meshswarm.store.view import View
 
@@ -67,7 +69,7 @@ def command(*words: str) -> str:
 def service_button(
     action: str, label: str, name: str, stack: str | None, question: str = ""
 ) -> Button:
-    """Return the button for `service ACTION`: pause, resume, restart or rm."""
+    """Return the button for an action on a service: pause, resume, restart, stop, start or rm."""
     return Button(
         verb=f"service-{action}",
         label=label,
@@ -75,6 +77,16 @@ def service_button(
         stack=stack,
         question=question,
     )
+
+
+def with_git_note(view: View, service: Service, button: Button) -> Button:
+    """Add to the button's question what becomes of its change in a stack that follows git."""
+    undone = ("service-scale", "service-rm", "service-stop", "stack-stop")
+    if button.verb not in undone or not button.asks:
+        return button
+    notes = notes_by_hand(view, [RemoveService(service_id=service.id)])
+    said = (f"The {note.replace('`', '')}." for note in notes)
+    return evolve(button, question=" ".join((button.asks, *said)))
 
 
 def rollback_button(label: str, name: str, stack: str | None, revision: int) -> Button:

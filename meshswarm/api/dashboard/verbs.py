@@ -55,6 +55,12 @@ _ADMIN = AccessRole.ADMIN
 VERBS: Mapping[str, Verb] = {
     "service-scale": Verb("service scale {service}={replicas}", "{service} scales to {replicas}."),
     "service-restart": Verb("service restart {service}", "{service} restarts."),
+    "service-stop": Verb(
+        "stop {service}",
+        "{service} stops.",
+        question="Stop {service}? It serves nobody until you start it. Its volumes stay.",
+    ),
+    "service-start": Verb("start {service}", "{service} starts."),
     "service-rollback": Verb("rollback {service} --to {to}", "{service} rolls back."),
     "service-pause": Verb(
         "service pause {service}", "The rollout of {service} is paused.", waits=False
@@ -69,6 +75,13 @@ VERBS: Mapping[str, Verb] = {
     "stack-rollback-secrets": Verb(
         "rollback -p {stack} --to {to} --yes", "{stack} returns to revision {to}."
     ),
+    "stack-stop": Verb(
+        "stop -p {stack}",
+        "{stack} stops.",
+        question="Stop all services of {stack}? They serve nobody until you start them. "
+        "Its volumes stay, and its jobs keep their schedules.",
+    ),
+    "stack-start": Verb("start -p {stack}", "{stack} starts."),
     "stack-rm": Verb(
         "stack rm {stack}",
         "{stack} is removed.",

@@ -235,3 +235,23 @@ async def test_buttons_steer_a_git_source_and_a_change_by_hand_gets_its_note(tmp
             assert (200, *state) == (answer.status_code, source.is_paused, source.asked)
         answer = await http.post("/ui/do/service-rm", data={"service": "shop_web"})
         assert "Note: stack shop follows git source repo" in answer.json()["message"]
+
+
+@pytest.mark.slow
+async def test_buttons_stop_and_start_and_no_restart_succeeds_without_replicas(tmp_path):
+    async with as_client(tmp_path, SHOP_ONLY) as (manager, backend, http):
+        for name, replicas in (("shop_web", 3), ("shop_db", 1), ("shop_off", 0)):
+            spec = evolve(idle_service(name).spec, stack="shop", replicas=replicas)
+            await manager.propose(PutService(spec=spec))
+        for verb, replicas in {
+            "stack-stop": [0, 0, 0],
+            "service-start": [0, 0, 3],
+            "stack-start": [1, 0, 3],
+        }.items():
+            answer = await http.post(
+                f"/ui/do/{verb}", data={"stack": "shop", "service": "shop_web"}
+            )
+            assert 200 == answer.status_code, answer.text
+            assert replicas == [row.spec.replicas for row in backend.view.sorted_services()]
+        answer = await http.post("/ui/do/service-restart", data={"service": "shop_off"})
+        assert "shop_off has no replicas to restart" in answer.json()["message"]

@@ -285,7 +285,7 @@ def test_the_page_of_a_service_has_its_rollout_replicas_and_buttons():
         (row.replica.name, row.revision) for row in page.rows
     ]
     assert 7 == page.rows[0].running.revision
-    assert ["Pause", "Scale", "Restart", "Roll back to 3.8.0", "Remove"] == [
+    assert ["Pause", "Scale", "Restart", "Stop", "Roll back to 3.8.0", "Remove"] == [
         b.label for b in page.buttons
     ]
 

@@ -10,7 +10,7 @@ from meshswarm.actions.checks.effect import effect_of
 from meshswarm.actions.stacks.addresses import addresses_of
 from meshswarm.actions.stacks.revision_changes import differences
 from meshswarm.actions.stacks.spec_changes import is_confidential
-from meshswarm.api.dashboard.buttons import Button, about_data
+from meshswarm.api.dashboard.buttons import Button, about_data, with_git_note
 from meshswarm.api.dashboard.lists.git import git_sections
 from meshswarm.api.dashboard.lists.page import (
     Cell,
@@ -68,7 +68,7 @@ def stacks_page(reading: Reading) -> ListPage:
     for name in sorted(stack_names(view)):
         states, stack = _states(reading, name), view.stacks.get(name)
         said = _verdict(reading, name, states)
-        state = "Well" if said.tone is Tone.OK else said.lead
+        state = {Tone.OK: "Well", Tone.OFF: "Stopped"}.get(said.tone, said.lead)
         deployed = (str(stack.revision or ""), ago(stack.updated_at_ms)) if stack else ("", "")
         survives = _survives(reading.verdicts.get(name))
         rows.append(
@@ -121,6 +121,7 @@ def stack_page(reading: Reading) -> ListPage | None:
         if good := [revision for revision in kept if revision.outcome is RevisionOutcome.SUCCEEDED]:
             buttons.append(evolve(_rollback(view, good[-1]), is_advised=True))
     says += [about_verdict(verdict)] if (verdict := reading.verdicts.get(name)) else []
+    buttons += _switches(view, name, states)
     if name in view.stacks:
         buttons.append(Button(verb="stack-rm", label="Remove", fields={"stack": name}, stack=name))
     data = volume_section(view, [data for data in data_in(view) if own.intersection(data.services)])
@@ -139,6 +140,16 @@ def stack_page(reading: Reading) -> ListPage | None:
         Link("Its events", f"/ui/events?{urlencode({'q': name})}"),
     )
     return ListPage(says, sections, buttons, links)
+
+
+def _switches(view: View, stack: str, states: Sequence[ServiceState]) -> Iterator[Button]:
+    """Yield Start if a service is stopped, and Stop if one is not."""
+    fields = {"stack": stack}
+    if any(state.is_stopped for state in states):
+        yield Button(verb="stack-start", label="Start", fields=fields, stack=stack)
+    if on := [state.service for state in states if state.can_stop]:
+        stop = Button(verb="stack-stop", label="Stop", fields=fields, stack=stack)
+        yield with_git_note(view, on[0], stop)
 
 
 def _job(reading: Reading, job: Job) -> Row:
@@ -172,6 +183,8 @@ def _verdict(reading: Reading, stack: str, states: Sequence[ServiceState]) -> Se
         return Sentence(Tone.WARN, (f"The last release of {stack} ", Stress("failed"), "."))
     if states and states[0].condition is ServiceCondition.CHANGING:
         return Sentence(Tone.MOVE, (service_link(states[0].name), *predicate(states[0])))
+    if any(state.is_stopped for state in states) and not any(state.serving for state in states):
+        return Sentence(Tone.OFF, (f"{stack} is stopped.",))
     return Sentence(Tone.OK, (f"{stack} is well.",))
 
 
@@ -179,7 +192,7 @@ def _services(reading: Reading, states: Sequence[ServiceState]) -> Iterator[Row]
     addresses = addresses_of(reading.view, reading.name)
     for state in states:
         links = address_links(addresses.get(state.name, ()))
-        serving = f"{state.serving} of {state.desired}"
+        serving = "stopped" if state.is_off else f"{state.serving} of {state.desired}"
         yield Row((service_link(state.name), serving, _why(state), links), state.condition.tone)
 
 

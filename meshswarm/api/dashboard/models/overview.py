@@ -269,7 +269,8 @@ def answer(scene: Scene, hosts: Sequence[Host]) -> list[Sentence]:
         return [*calm, *about_takeovers(survey.view, survey.at_ms)]
     services = [state for state in survey.listed if not state.service.spec.mode.is_job]
     running = sum(
-        state.serving > 0 or state.condition is ServiceCondition.QUIET for state in services
+        state.serving > 0 or (state.condition is ServiceCondition.QUIET and not state.is_off)
+        for state in services
     )
     rest = f"{running:,} of {len(services):,} services {'runs' if running == 1 else 'run'}."
     if running == len(services):
@@ -288,8 +289,11 @@ def _without_trouble(survey: Survey, hosts: Sequence[Host]) -> list[Sentence]:
         waits = counted(len(survey.view.jobs), "job waits", "jobs wait")
         return [Sentence(Tone.OK, ("All is well.",), f"{waits} for a run.")]
     changing = [state for state in survey.listed if state.condition is ServiceCondition.CHANGING]
-    runs = counted(len(survey.listed), "service runs", "services run")
-    found = [Sentence(Tone.OK, ("All is well.",), f"{runs} on {counted(len(hosts), 'node')}.")]
+    off = sum(state.is_off for state in survey.listed)
+    runs = counted(len(survey.listed) - off, "service runs", "services run")
+    stopped = f", and {counted(off, 'is', 'are')} stopped" if off else ""
+    rest = f"{runs} on {counted(len(hosts), 'node')}{stopped}."
+    found = [Sentence(Tone.OK, ("All is well.",), rest)]
     if changing:
         names = listed([service_link(state.name) for state in changing])
         verb = " is changing." if len(changing) == 1 else " are changing."

@@ -4,8 +4,13 @@ from collections.abc import Iterator, Sequence
 
 from attrs import evolve, frozen
 
-from meshswarm.actions.checks.git import notes_by_hand
-from meshswarm.api.dashboard.buttons import Button, job_buttons, scale_button, service_button
+from meshswarm.api.dashboard.buttons import (
+    Button,
+    job_buttons,
+    scale_button,
+    service_button,
+    with_git_note,
+)
 from meshswarm.api.dashboard.models.hosts import about_quorum
 from meshswarm.api.dashboard.models.overview import predicate
 from meshswarm.api.dashboard.models.problems import about_folds, about_problem, way_buttons
@@ -55,7 +60,6 @@ from meshswarm.reports.problems.folding import Fold
 from meshswarm.reports.problems.problem import Problem
 from meshswarm.reports.why import concerning, summary_of
 from meshswarm.reports.wording import Tone, node_name
-from meshswarm.store.commands import RemoveService
 from meshswarm.store.lookups.stack_revisions import revision_in_words
 from meshswarm.store.lookups.volume_groups import groups_by_volume, volume_groups_of
 from meshswarm.store.view import View
@@ -231,6 +235,8 @@ def _predicate(view: View, state: ServiceState, replicas: Sequence[Replica]) -> 
     rollout = view.rollouts.get(state.service.id)
     if state.service.spec.mode.is_job:
         return (f" is {state.detail}.",)
+    if state.is_stopped:
+        return (" is stopped.",)
     if rollout is not None and rollout.is_under_way:
         way = "back to" if rollout.phase.goes_back else "to"
         old = view.revisions[state.service.id].get(rollout.stable_revision)
@@ -268,25 +274,22 @@ def _buttons(view: View, state: ServiceState) -> list[Button]:
     if rollout is not None and rollout.is_under_way:
         pause = service_button("pause", "Pause", name, stack)
         found.append(resume_button(state, rollout) if rollout.phase.is_paused else pause)
-    if service.spec.mode is Mode.REPLICATED:
+    if state.is_stopped:
+        found.append(service_button("start", "Start", name, stack).as_advice())
+    elif service.spec.mode is Mode.REPLICATED:
         found.append(_scale(service.spec))
-    found.append(service_button("restart", "Restart", name, stack, restart_question(view, state)))
+    if service.spec.replicas:
+        question = restart_question(view, state)
+        found.append(service_button("restart", "Restart", name, stack, question))
+    if state.can_stop:
+        found.append(service_button("stop", "Stop", name, stack))
     if back := revert_button(view, service):
         found.append(back)
     found.append(service_button("rm", "Remove", name, stack))
     distinct: dict[tuple[str, str], Button] = {}
     for button in found:
         distinct.setdefault((button.verb, button.number), button)
-    return [_with_git_note(view, service, button) for button in distinct.values()]
-
-
-def _with_git_note(view: View, service: Service, button: Button) -> Button:
-    """Add to the button's question what becomes of its change in a stack that follows git."""
-    if button.verb not in ("service-scale", "service-rm") or not button.asks:
-        return button
-    notes = notes_by_hand(view, [RemoveService(service_id=service.id)])
-    said = (f"The {note.replace('`', '')}." for note in notes)
-    return evolve(button, question=" ".join((button.asks, *said)))
+    return [with_git_note(view, service, button) for button in distinct.values()]
 
 
 def _scale(spec: ServiceSpec) -> Button:

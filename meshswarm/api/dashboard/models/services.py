@@ -8,6 +8,7 @@ from enum import StrEnum
 from attrs import evolve, fields_dict, frozen
 
 from meshswarm.actions.checks.effect import effect_of
+from meshswarm.actions.stacks.addresses import is_off
 from meshswarm.api.dashboard.buttons import (
     Button,
     about_data,
@@ -36,6 +37,7 @@ from meshswarm.reports.problems.services import is_failed
 from meshswarm.reports.wording import Tone, node_name
 from meshswarm.store.lookups.jobs import has_failed
 from meshswarm.store.lookups.stack_revisions import task_before
+from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import View
 
 MAX_EVENTS = 10
@@ -123,6 +125,24 @@ class ServiceState:
     def name(self) -> str:
         """The full name."""
         return self.service.spec.name
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether a user has stopped the service, so that `start` brings its replicas back."""
+        return is_stopped(self.service.spec)
+
+    @property
+    def is_off(self) -> bool:
+        """Whether the service is stopped or scaled to 0."""
+        return is_off(self.service.spec)
+
+    @property
+    def can_stop(self) -> bool:
+        """Whether the service has tasks that would not end by themselves."""
+        spec = self.service.spec
+        return not (
+            spec.mode.is_job or spec.task.is_one_off or self.is_off or self.detail == COMPLETED
+        )
 
     @property
     def verdict(self) -> str:
