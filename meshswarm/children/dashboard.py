@@ -14,7 +14,7 @@ from typing import Any
 from attrs import frozen
 
 from meshswarm.actions.child import Caller, Order, connected, send, serve
-from meshswarm.actions.events import Event, Notice, Progress, Tell, info, warn
+from meshswarm.actions.events import Accepted, Event, Notice, Progress, Tell, info, warn
 from meshswarm.client import Client
 from meshswarm.errors import Conflict, Invalid, NotFound, first_of
 from meshswarm.formats import codec
@@ -31,6 +31,7 @@ lazy from meshswarm.actions.nodes.availability import set_availability
 lazy from meshswarm.actions.services import stopping, verbs
 lazy from meshswarm.actions.simulation import question_of, state_and_managers
 lazy from meshswarm.actions.stacks import rollback
+lazy from meshswarm.actions.stacks.changes import plan_base
 lazy from meshswarm.actions.stacks.deploy import deploy as deploy_stack
 lazy from meshswarm.actions.stacks.dry_run import PlannedService
 lazy from meshswarm.actions.stacks.dry_run import plan as plan_stack
@@ -315,6 +316,7 @@ def plan(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]
         "plan",
         {
             "stack": made.stack,
+            "base": plan_base(states.before, made.stack),
             "services": [
                 _row(service, states.before, service.name in jobs) for service in services
             ],
@@ -324,12 +326,14 @@ def plan(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]
 
 
 def deploy(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
-    """Deploy the stack and wait until it runs. It may remove only what the user has agreed to."""
-    loaded, choices = _loaded(order), Choices(may_remove=order["removes"])
+    """Deploy the stack and wait until it runs. It must still be as the plan found it."""
+    loaded, choices = _loaded(order), Choices(plan_base=order["base"])
     yield "stack", loaded.spec.name
     lines = Lines(most=LINES_MAX)
 
     def tell(event: Event) -> None:
+        if isinstance(event, Accepted):
+            send("accepted", None)
         for notice in (
             map(info, lines.after(event.slots)) if isinstance(event, Progress) else [event]
         ):

@@ -353,9 +353,13 @@ def load_pasted(text: bytes, variables: bytes, name: str | None) -> Loaded:
     try:
         loaded = load_project(project, read, look)
     except Invalid as error:
-        raise Invalid(
-            error.message, details=[_reworded(detail) for detail in error.details]
-        ) from error
+        details = [_reworded(detail) for detail in error.details]
+        # A file with errors may well have a name that could not be read.
+        others = [detail for detail in details if detail is not UNNAMED]
+        if others and others != details:
+            message = f"{FILE} has {'an error' if len(others) == 1 else f'{len(others)} errors'}"
+            raise Invalid(message, details=others) from error
+        raise Invalid(error.message, details=details) from error
     faults = [f"{line}; give it a value under Variables" for line in loaded.unset]
     if loaded.builds or loaded.writable:
         root, _ = resolved(project, read, Report(FILE))

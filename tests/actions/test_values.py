@@ -18,6 +18,7 @@ from meshswarm.actions.events import (
 )
 from meshswarm.actions.services import verbs
 from meshswarm.actions.simulation import question_of
+from meshswarm.actions.stacks.changes import plan_base
 from meshswarm.actions.stacks.deploy import deploy
 from meshswarm.actions.stacks.dry_run import dry_run, plan
 from meshswarm.actions.stacks.prepare import Choices
@@ -109,11 +110,17 @@ async def test_a_stack_that_runs_only_a_service_with_a_profile_is_the_same_proje
     assert {"shop_db", "shop_web"} == {*client.view.service_ids}
 
 
-async def test_a_deploy_removes_only_what_was_agreed_to(client, shop):
-    await deploy(client, shop(DATABASE + ", web: {image: web}"))
-    with pytest.raises(Conflict, match="would also remove shop_web"):
-        await deploy(client, shop(), Choices(may_remove=()))
-    result = await deploy(client, shop(), Choices(may_remove=["shop_web"]))
+async def test_any_change_after_a_plan_needs_a_new_plan(client, shop):
+    for change in (
+        lambda: deploy(client, shop(DATABASE + ", web: {image: web}")),
+        lambda: deploy(client, shop(DATABASE + ", web: {image: web, environment: {A: b}}")),
+        lambda: verbs.scale(client, [("shop_web", 2)], wait_s=None),
+    ):
+        agreed = Choices(plan_base=plan_base(client.view, "shop"))
+        await change()
+        with pytest.raises(Conflict, match="has changed since this plan"):
+            await deploy(client, shop(), agreed)
+    result = await deploy(client, shop(), Choices(plan_base=plan_base(client.view, "shop")))
     assert ("shop_web", "removed") in result.effects
 
 

@@ -74,3 +74,9 @@ def test_only_pasted_variables_reach_the_stack(monkeypatch):
 def test_the_stack_needs_a_name():
     assert "the stack has no name" in refusal(WEB, None)
     assert "blog" == load_pasted(f"name: blog\n{WEB}".encode(), b"", None).spec.name
+
+
+def test_a_file_that_cannot_be_parsed_is_not_said_to_have_no_name():
+    with pytest.raises(Invalid, match="has an error") as caught:
+        load_pasted(b"name: shop\nservices: [", b"", None)
+    assert ["compose.yml:2"] == [detail[:13] for detail in caught.value.details]

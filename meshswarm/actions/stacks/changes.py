@@ -1,5 +1,6 @@
 """Describe what a deploy changes in a stack, before or during the deploy. Pure."""
 
+import hashlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from attrs import evolve
@@ -173,6 +174,31 @@ def removed_by(
             hint="deploy it beside that one with -p NAME, or in its place with --replace",
         )
     return sorted(present - wanted)
+
+
+def plan_base(view: View, stack: str) -> str:
+    """Return a text that changes with each revision of the stack, and with each change by hand.
+
+    It is empty for a stack that has nothing. Autoscaling does not change it.
+    """
+    specs = [
+        (row.spec.name, row.revision, None if row.spec.autoscale else row.spec.replicas)
+        for row in view.services_of(stack)
+        if not (is_of_job(view, row) or row.spec.task.is_one_off)
+    ]
+    jobs = [job.spec.name for job in jobs_of(view, stack)]
+    number = view.stacks[stack].revision if stack in view.stacks else 0
+    text = repr((number, sorted(specs), sorted(jobs)))
+    return hashlib.sha256(text.encode()).hexdigest()[:16] if specs or jobs else ""
+
+
+def check_plan_base(view: View, stack: str, base: str | None) -> None:
+    """Raise `Conflict` if the stack has changed since a plan had this `plan_base`."""
+    if base not in (None, plan_base(view, stack)):
+        raise Conflict(
+            f"stack {stack} has changed since this plan was made",
+            hint="nothing was changed; look at the new plan",
+        )
 
 
 def _listed(names: set[str]) -> str:

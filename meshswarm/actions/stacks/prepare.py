@@ -20,14 +20,13 @@ from meshswarm.actions.folders.comparing import Comparison, FolderEdits, compare
 from meshswarm.actions.host_paths import bindings_from_compose, locate, with_bindings
 from meshswarm.actions.images.engine_check import check_engines
 from meshswarm.actions.registries.deploying import resolved_stack
-from meshswarm.actions.stacks.changes import removed_by, with_kept_replicas
+from meshswarm.actions.stacks.changes import check_plan_base, removed_by, with_kept_replicas
 from meshswarm.actions.stacks.folder_sending import check_folders
 from meshswarm.actions.stacks.selection import narrowed, part_of
 from meshswarm.actions.standby.protection import protected
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Project
-from meshswarm.errors import Conflict
 from meshswarm.model.file import FileKind
 from meshswarm.model.image import familiar
 from meshswarm.model.resolve import Resolve
@@ -51,8 +50,8 @@ class Choices:
     """The files on this host. They are noted, so that no other project replaces the stack."""
     replace: bool = False
     """Whether the stack may take the place of another project with the same name."""
-    may_remove: Collection[str] | None = None
-    """The only services and jobs that may be removed, such as those of a plan; None for any."""
+    plan_base: str | None = None
+    """The `plan_base` of the plan that the user has agreed to; None without a plan."""
     resolve: Resolve = Resolve.STATELESS
     rebuild: bool | None = None
     """Whether all images are built, or none; None for those that the cluster lacks."""
@@ -109,18 +108,13 @@ def checked_stack(view: View, loaded: Loaded, choices: Choices, tell: Tell) -> S
     """Return the stack, fitted to the cluster, without asking any node or registry. Pure.
 
     :raises Invalid: if the entry would refuse a route.
-    :raises Conflict: if a volume or network cannot be as the file says, or if the stack would
-        remove more than the user has chosen.
+    :raises Conflict: if a volume or network cannot be as the file says, if the stack is
+        another project, or if it has changed since the user's plan.
     """
+    check_plan_base(view, loaded.spec.name, choices.plan_base)
     stack = with_kept_replicas(view, protected(view, loaded, tell))
     before.check_stack(view, stack, tell)
-    removed = removed_by(view, stack, replace=choices.replace, left_out=loaded.left_out)
-    allowed = removed if choices.may_remove is None else choices.may_remove
-    if unseen := sorted(set(removed) - set(allowed)):
-        raise Conflict(
-            f"this deploy would also remove {', '.join(unseen)}, which the plan did not show",
-            hint="nothing was changed; look at the plan again",
-        )
+    removed_by(view, stack, replace=choices.replace, left_out=loaded.left_out)
     return stack
 
 

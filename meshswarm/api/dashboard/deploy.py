@@ -15,6 +15,7 @@ from meshswarm.api.access import caller_of
 from meshswarm.api.dashboard import what_if
 from meshswarm.api.dashboard.buttons import command
 from meshswarm.api.dashboard.children import DEPLOY, PLAN, run_child
+from meshswarm.api.dashboard.lists.stacks import return_button
 from meshswarm.api.dashboard.models.words import counted
 from meshswarm.api.dashboard.rendering import page, render, with_error_page
 from meshswarm.api.dashboard.stream import Push, Pushing, fields_of, pieces_event
@@ -57,7 +58,7 @@ def _order(fields: Mapping[str, str]) -> dict[str, object]:
     return {
         **texts,
         "name": fields.get("name", "").strip(),
-        "removes": fields.get("removes", "").split(),
+        "base": fields.get("base", ""),
     }
 
 
@@ -131,7 +132,7 @@ def _drawn(plan: Mapping[str, Any]) -> dict[str, object]:
         "more_services": max(0, len(services) - MAX_ROWS),
         "said": (f"This {listed(parts)}. {harm}" if parts else "", fine),
         "label": f"Deploy, and remove {what_if.named(removed, '', '')}" if removed else "Deploy",
-        "removed": removed,
+        "base": plan["base"],
         "command": command("deploy", "compose.yml", "--name", plan["stack"]),
         "chart": what_if.chart_of(forecast) if forecast and forecast["rows"] else None,
     }
@@ -142,13 +143,15 @@ async def _deploy(request: Request) -> Response:
     caller = caller_of(request, DEPLOYING)
     order = _order(await fields_of(request, MAX_FORM_BYTES))
     lines: deque[str] = deque(maxlen=MAX_NOTES)
-    stack = ""
+    stack, is_accepted = "", False
 
     async def work(push: Push) -> None:
         async def take(kind: str, value: str | Notice) -> None:
-            nonlocal stack
+            nonlocal stack, is_accepted
             if isinstance(value, Notice):
                 lines.append(str(value))
+            elif kind == "accepted":
+                is_accepted = True
             else:
                 stack = value
             await push(_shown(caller, "deploying", stack=stack, lines=lines))
@@ -156,8 +159,9 @@ async def _deploy(request: Request) -> Response:
         try:
             await run_child(backend_of(request), caller, DEPLOY, order, take)
         except MeshswarmError as error:
-            notes = _notes(error.details)
-            await push(_shown(caller, "failed", stack=stack, lines=lines, error=error, notes=notes))
+            back = return_button(backend_of(request).view, stack) if is_accepted else None
+            ending = {"error": error, "notes": _notes(error.details), "is_accepted": is_accepted}
+            await push(_shown(caller, "failed", stack=stack, lines=lines, back=back, **ending))
         else:
             await push(_shown(caller, "deployed", stack=stack, lines=lines))
 

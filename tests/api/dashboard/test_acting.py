@@ -138,13 +138,14 @@ async def test_a_client_changes_its_own_stacks_only_and_under_its_name(tmp_path)
 
 
 @pytest.mark.slow
-async def test_a_deploy_removes_nothing_that_its_plan_did_not_show(tmp_path):
+async def test_a_deploy_is_refused_if_the_stack_has_changed_since_its_plan(tmp_path):
     one = process_service(replicas=0)
     two = one + one.replace("services:", "").replace("web", "db")
     async with as_client(tmp_path, SHOP_ONLY) as (_, backend, http):
         await http.post("/ui/deploy", data={"file": two, "name": "shop"})
         answer = await http.post("/ui/deploy", data={"file": one, "name": "shop"})
-        assert "would also remove shop_db" in last_pieces(answer)
+        assert "shop has changed since this plan was made" in last_pieces(answer)
+        assert "Roll back" not in last_pieces(answer)
         assert 2 == len(backend.view.services)
 
 

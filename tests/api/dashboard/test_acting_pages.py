@@ -122,6 +122,8 @@ async def test_deploy_shows_faults_then_the_plan_then_its_progress(dev, chromium
         await page.get_by_label("stack").fill("edge")
         content = {"name": "c.yml", "mimeType": "text/yaml", "buffer": f"services:\n{new}".encode()}
         await page.set_input_files("#chosen", content)
+        await expect(file).to_have_value(f"services:\n{new}")
+        await page.reload()  # the file, the name and the variables stay
         await expect(answer).to_contain_text("This creates 1 service, changes 1 and removes 1.")
         assert {
             "edge_logs": "created",
@@ -156,7 +158,20 @@ async def test_a_deploy_that_is_rolled_back_says_so(dev, chromium):
         await expect(page.locator("#answer h1")).to_have_text(
             re.compile("not succeed.*rolled back")
         )
+        await expect(page.get_by_role("link", name="Its logs")).to_be_visible()
     dev.run("stack", "rm", "bad", "--detach")
+
+
+async def test_a_deploy_that_stays_failed_has_a_button_to_go_back(dev, chromium):
+    dev.deploy("services:\n" + service("app"), name="stuck")
+    top = "name: stuck\nx-meshswarm: {rollback_on_failure: false}\nservices:\n"
+    async with browsing(chromium, socket_of(dev)) as page:
+        await page.goto("/ui/deploy")
+        await page.get_by_label("Compose file").fill(top + service("app", command="exit 3"))
+        await page.click("#go")
+        await press(page, "Roll back to 1", "stuck returns to revision 1.", asks=True)
+        await check_fit(page, "deploy-failed")
+    dev.run("stack", "rm", "stuck", "--detach")
 
 
 async def press(page, label: str, said: str, *, asks: bool = False, number: str = "") -> None:

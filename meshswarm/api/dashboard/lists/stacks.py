@@ -53,6 +53,7 @@ from meshswarm.store.handlers.jobs import jobs_of
 from meshswarm.store.handlers.services import is_of_job
 from meshswarm.store.lookups.backups import data_in
 from meshswarm.store.lookups.stack_revisions import (
+    last_succeeded,
     restored_spec,
     revisions_of,
     secrets_brought_back,
@@ -118,8 +119,7 @@ def stack_page(reading: Reading) -> ListPage | None:
     if kept and kept[-1].outcome in _FAILED:
         why = plain_line(kept[-1].reason)
         says.append(Sentence(Tone.OK, (Stress(f"Revision {kept[-1].number} failed:"), f" {why}")))
-        if good := [revision for revision in kept if revision.outcome is RevisionOutcome.SUCCEEDED]:
-            buttons.append(evolve(_rollback(view, good[-1]), is_advised=True))
+        buttons += filter(None, [return_button(view, name)])
     says += [about_verdict(verdict)] if (verdict := reading.verdicts.get(name)) else []
     buttons += _switches(view, name, states)
     if name in view.stacks:
@@ -140,6 +140,15 @@ def stack_page(reading: Reading) -> ListPage | None:
         Link("Its events", f"/ui/events?{urlencode({'q': name})}"),
     )
     return ListPage(says, sections, buttons, links)
+
+
+def return_button(view: View, stack: str) -> Button | None:
+    """Return the button to the last good revision, unless the stack has it or is returning."""
+    kept = revisions_of(view, stack)
+    good = last_succeeded(kept)
+    if good is None or good is kept[-1] or (kept[-1].restores and kept[-1].outcome not in _FAILED):
+        return None
+    return evolve(_rollback(view, good), is_advised=True)
 
 
 def _switches(view: View, stack: str, states: Sequence[ServiceState]) -> Iterator[Button]:

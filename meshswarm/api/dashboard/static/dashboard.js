@@ -55,7 +55,10 @@ function listen() {
     if (target.readyState !== EventSource.CLOSED) return;
     // The manager refused the stream. If the login has ended, the page says so.
     const answer = await fetch(location.href, { method: "HEAD" }).catch(() => null);
-    if (answer?.redirected || [401, 403].includes(answer?.status)) location.reload();
+    if (!answer?.redirected && ![401, 403].includes(answer?.status)) return;
+    const typed = [...document.querySelectorAll("[data-draft] textarea")].some((field) => field.value);
+    if (typed) toast("Your login has ended. Log in again in another tab; your text stays here.", true);
+    else location.reload();
   };
 }
 
@@ -129,6 +132,7 @@ async function post(address, fields) {
 
 document.addEventListener("submit", async (event) => {
   const { target: form, submitter: button } = event;
+  if (form.matches("[action='/ui/logout']")) sessionStorage.clear(); // a draft may have passwords
   if (!form.matches(".act")) return;
   event.preventDefault();
   if (form.ariaBusy === "true") return;
