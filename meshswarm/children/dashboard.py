@@ -33,9 +33,15 @@ lazy from meshswarm.actions.simulation import question_of, state_and_managers
 lazy from meshswarm.actions.stacks import rollback
 lazy from meshswarm.actions.stacks.changes import plan_base
 lazy from meshswarm.actions.stacks.deploy import deploy as deploy_stack
-lazy from meshswarm.actions.stacks.dry_run import PlannedService
+lazy from meshswarm.actions.stacks.dry_run import Plan, PlannedService
 lazy from meshswarm.actions.stacks.dry_run import plan as plan_stack
 lazy from meshswarm.actions.stacks.prepare import Choices
+lazy from meshswarm.actions.stacks.variables import (
+    VariableAction,
+    VariableChange,
+    change_variable,
+    plan_variable,
+)
 lazy from meshswarm.actions.stacks.verdicts import verdicts_of
 lazy from meshswarm.actions.standby import takeovers
 lazy from meshswarm.actions.volumes.survey import forget
@@ -82,9 +88,8 @@ def _results(order: Order) -> Iterator[tuple[str, object]]:
     elif order["work"] == "verdicts":
         yield from all_verdicts(manager)
     else:
-        yield from {"what-if": what_if, "plan": plan, "deploy": deploy}[order["work"]](
-            manager, order
-        )
+        works = {"what-if": what_if, "plan": plan, "deploy": deploy}
+        yield from works[order["work"]](manager, order)
 
 
 # --- the actions behind the buttons of `api.dashboard.verbs` --------------------------------------
@@ -291,11 +296,15 @@ async def search(client: Client, order: Mapping[str, Any], tell: Tell) -> dict[s
     }
 
 
-# --- `plan` and `deploy` for a pasted Compose file ------------------------------------------------
+# --- `plan` and `deploy` for a pasted Compose file, or for one variable ---------------------------
 
 
 def plan(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     """Yield the plan: a row for each service of the stack, and the forecast of the change."""
+    if "variable" in order:
+        planning = partial(plan_variable, change=_variable(order), tell=options.on_notice)
+        yield "plan", _shown(options.ask(planning))
+        return
     try:
         loaded = _loaded(order)
     except Invalid as error:
@@ -305,30 +314,26 @@ def plan(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]
         return
     warn(options.on_notice, loaded.warnings)
     found = options.ask(lambda client: plan_stack(client, loaded, tell=options.on_notice))
+    yield "plan", _shown(found)
+
+
+def _shown(found: Plan) -> dict[str, object]:
     made, foreseen, states = found.changes, found.forecast, found.dry_run
     kept = [name for name, effect in states.effects if effect == "unchanged"]
     services = [*made.services, *(PlannedService(name=name, action="keep") for name in kept)]
     changed = {service.name for service in made.services}
     rows = [row for row in slot_rows(foreseen) if row.service in changed] if foreseen else []
-    specs = (*loaded.spec.jobs, *(job.spec for job in states.before.jobs.values()))
-    jobs = {job.name for job in specs} - {service.name for service in loaded.spec.services}
-    yield (
-        "plan",
-        {
-            "stack": made.stack,
-            "base": plan_base(states.before, made.stack),
-            "services": [
-                _row(service, states.before, service.name in jobs) for service in services
-            ],
-            "forecast": outcome(foreseen, rows) | {"untouched": 0} if foreseen else None,
-        },
-    )
+    jobs = {*states.before.job_ids, *states.after.job_ids}.difference(states.after.service_ids)
+    return {
+        "stack": made.stack,
+        "base": plan_base(states.before, made.stack),
+        "services": [_row(service, states.before, service.name in jobs) for service in services],
+        "forecast": outcome(foreseen, rows) | {"untouched": 0} if foreseen else None,
+    }
 
 
 def deploy(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object]]:
     """Deploy the stack and wait until it runs. It must still be as the plan found it."""
-    loaded, choices = _loaded(order), Choices(plan_base=order["base"])
-    yield "stack", loaded.spec.name
     lines = Lines(most=LINES_MAX)
 
     def tell(event: Event) -> None:
@@ -339,7 +344,19 @@ def deploy(options: Caller, order: dict[str, Any]) -> Iterator[tuple[str, object
         ):
             options.on_notice(notice)
 
+    if "variable" in order:
+        change = _variable(order)
+        yield "stack", change.stack
+        options.ask(partial(change_variable, change=change, plan_base=order["base"], tell=tell))
+        return
+    loaded, choices = _loaded(order), Choices(plan_base=order["base"])
+    yield "stack", loaded.spec.name
     options.ask(partial(deploy_stack, loaded=loaded, choices=choices, tell=tell))
+
+
+def _variable(order: dict[str, Any]) -> VariableChange:
+    fields = order["variable"]
+    return VariableChange(**fields | {"action": VariableAction(fields["action"])})
 
 
 def _loaded(order: dict[str, Any]) -> Loaded:

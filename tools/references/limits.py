@@ -3,6 +3,7 @@
 from attrs import frozen
 
 from meshswarm.actions.stacks import sops
+from meshswarm.actions.stacks.variables import MAX_VALUE_BYTES
 from meshswarm.agent.network.netserver import forwarding, resolver
 from meshswarm.agent.runtimes import interface
 from meshswarm.agent.runtimes.docker import runtime
@@ -313,6 +314,7 @@ LIMITS = {
             _size(deploy.MAX_FORM_BYTES),
             "The file is refused",
         ),
+        Limit("The value of one variable", _size(MAX_VALUE_BYTES), "It is refused"),
         Limit("Open pages on one manager", _number(live.MAX_BROWSERS), "Status 503"),
         Limit(
             "Tasks whose logs pages follow",

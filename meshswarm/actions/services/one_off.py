@@ -23,6 +23,7 @@ from meshswarm.actions.stacks.changes import completed, with_kept_replicas
 from meshswarm.actions.stacks.contents import has_contents
 from meshswarm.actions.stacks.deploy import deploy, with_images
 from meshswarm.actions.stacks.folder_sending import check_folders, with_contents
+from meshswarm.actions.stacks.kept_variables import with_kept_variables
 from meshswarm.actions.stacks.prepare import Choices, folder_edits, state_for
 from meshswarm.actions.stacks.selection import builds_for, part_of
 from meshswarm.actions.task_selector import running_task
@@ -91,7 +92,7 @@ async def spec_in_folder(
     view = await state_for(client, loaded)
     await bindings_from_compose(client, view, loaded.spec, tell)  # refuses a second writer
     built = await with_images(client, loaded, choices, tell)
-    part = part_of(with_kept_replicas(view, built), choices.only)
+    part = with_kept_variables(view, part_of(with_kept_replicas(view, built), choices.only), tell)
     await check_folders(view, built, part, ignore)
     edits = await folder_edits(client, view, built, part, choices, tell)
     # The running tasks see the edits at once, as under Compose. The next deploy replaces them.

@@ -45,6 +45,7 @@ from meshswarm.actions.stacks.contents import put_files
 from meshswarm.actions.stacks.folder import check_project, note_project
 from meshswarm.actions.stacks.folder_sending import with_contents
 from meshswarm.actions.stacks.folder_volumes import new_volumes, nodes_running_on, whereabouts
+from meshswarm.actions.stacks.kept_variables import kept_in
 from meshswarm.actions.stacks.prefetch import fetch_images, prefetch_images
 from meshswarm.actions.stacks.prepare import (
     USUAL,
@@ -104,6 +105,8 @@ class Submitted:
     """The present services that get a new release."""
     is_whole: bool = True
     """False if `spec` has only the chosen services of the stack."""
+    ending: str = ""
+    """The sentence that reports the success of a change that has no file."""
 
     @property
     def revision_note(self) -> str:
@@ -391,7 +394,10 @@ def _ending(view: View, stack: Submitted) -> Iterator[str]:
     if resting and stack.revision:
         yield f"stack {spec.name} is rolled out in part{stack.revision_note}"
     subject = f"{'' if stack.is_whole else 'the chosen part of '}stack {spec.name}"
-    yield from resting or [f"{subject} runs as the file says{stack.revision_note}{ended}"]
+    done = stack.ending or f"{subject} runs as the file says"
+    if not stack.ending and any(kept_in(service) for service in specs_of(spec)):
+        done += ", with the variables from the dashboard"
+    yield from resting or [f"{done}{stack.revision_note}{ended}"]
     for volume, folder in stack.folders.items():
         if nodes := nodes_running_on(view, spec.name, volume):
             yield whereabouts(volume, folder, nodes)

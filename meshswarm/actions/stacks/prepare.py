@@ -22,6 +22,7 @@ from meshswarm.actions.images.engine_check import check_engines
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.stacks.changes import check_plan_base, removed_by, with_kept_replicas
 from meshswarm.actions.stacks.folder_sending import check_folders
+from meshswarm.actions.stacks.kept_variables import with_kept_variables
 from meshswarm.actions.stacks.selection import narrowed, part_of
 from meshswarm.actions.standby.protection import protected
 from meshswarm.client import Client
@@ -113,6 +114,7 @@ def checked_stack(view: View, loaded: Loaded, choices: Choices, tell: Tell) -> S
     """
     check_plan_base(view, loaded.spec.name, choices.plan_base)
     stack = with_kept_replicas(view, protected(view, loaded, tell))
+    stack = with_kept_variables(view, stack, tell)
     before.check_stack(view, stack, tell)
     removed_by(view, stack, replace=choices.replace, left_out=loaded.left_out)
     return stack

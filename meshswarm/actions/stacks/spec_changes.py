@@ -9,6 +9,7 @@ from typing import Any
 import attrs
 from attrs import evolve, frozen
 
+from meshswarm.actions.stacks import kept_variables
 from meshswarm.model.file import FileForm, FileKind, FileUse
 from meshswarm.model.image import short
 from meshswarm.model.job import JobSpec
@@ -103,7 +104,7 @@ def _differing(before: object, after: object, path: Path = ()) -> Iterator[tuple
 def _values(part: Any, path: Path, paths: Mapping[str, str]) -> dict[Path, object]:
     """Return the values in a part of the spec by their keys. Each config and secret is one
     value."""
-    if part is _NOTHING or path == ("task", "resolved_image"):
+    if part is _NOTHING or path in (("task", "resolved_image"), ("labels", kept_variables.LABEL)):
         return {}
     if path == ("task", "image_digest"):
         return {path: short(part) or None}

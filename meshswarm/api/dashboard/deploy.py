@@ -1,8 +1,9 @@
-"""The page "Deploy": `meshswarm plan` for a pasted Compose file, then `meshswarm deploy`."""
+"""The pages "Deploy" and "Variables": the plan of a file or of one variable, then its deploy."""
 
 import re
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from attrs import frozen
@@ -11,19 +12,24 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from meshswarm.actions.events import Level, Notice
+from meshswarm.actions.stacks.kept_variables import kept_in
 from meshswarm.api.access import caller_of
 from meshswarm.api.dashboard import what_if
 from meshswarm.api.dashboard.buttons import command
 from meshswarm.api.dashboard.children import DEPLOY, PLAN, run_child
 from meshswarm.api.dashboard.lists.stacks import return_button
 from meshswarm.api.dashboard.models.words import counted
+from meshswarm.api.dashboard.pages import value_of
 from meshswarm.api.dashboard.rendering import page, render, with_error_page
 from meshswarm.api.dashboard.stream import Push, Pushing, fields_of, pieces_event
 from meshswarm.api.exchange import backend_of
-from meshswarm.errors import Denied, MeshswarmError
+from meshswarm.errors import Denied, Invalid, MeshswarmError, NotFound
 from meshswarm.formats.wording import listed
 from meshswarm.mesh.peers import Peer
 from meshswarm.model.access import AccessRole, Need
+from meshswarm.model.stack import specs_of
+from meshswarm.store.guards.own_stacks import own_view
+from meshswarm.store.handlers.stack_revisions import present_stack
 
 DEPLOYING = Need(AccessRole.DEPLOY, "deploying")
 
@@ -31,6 +37,12 @@ MAX_FORM_BYTES = 256 << 10
 """The size of the file with its variables, as a browser encodes them."""
 
 ACTIONS = ("create", "change", "remove")
+
+VARIABLES = "/ui/variables"
+ACTIONS_ON_VARIABLES = {"set": "Set it", "remove": "Remove it", "leave": "Leave it to the file"}
+
+MAX_VARIABLES = 1_000
+"""The number of listed names. Any other one can be typed."""
 
 MAX_ROWS = 200
 MAX_NOTES = 20
@@ -53,7 +65,13 @@ def _notes(lines: Sequence[str]) -> list[Note]:
     return [Note(*found.groups("")) for found in matches]
 
 
-def _order(fields: Mapping[str, str]) -> dict[str, object]:
+def _order(request: Request, fields: Mapping[str, str]) -> dict[str, object]:
+    if _is_variable(request):
+        if fields.get("action") not in ACTIONS_ON_VARIABLES:
+            raise Invalid(f"the action must be one of {', '.join(ACTIONS_ON_VARIABLES)}")
+        change = {key: fields.get(key, "") for key in ("stack", "value", "action", "service")}
+        change["name"] = fields.get("name", "").strip()
+        return {"variable": change, "base": fields.get("base", "")}
     texts = {name: fields.get(name, "") for name in ("file", "variables")}
     return {
         **texts,
@@ -62,17 +80,47 @@ def _order(fields: Mapping[str, str]) -> dict[str, object]:
     }
 
 
-def _shown(caller: Peer, state: str, **values: object) -> bytes:
-    return pieces_event([render("deploy_answer.html", caller.access, state=state, **values)])
+def _is_variable(request: Request) -> bool:
+    return request.url.path.startswith(VARIABLES)
+
+
+def _answer(request: Request, caller: Peer, state: str, **values: object) -> bytes:
+    values |= {"state": state, "is_variable": _is_variable(request)}
+    return pieces_event([render("deploy_answer.html", caller.access, **values)])
 
 
 async def _page(request: Request) -> Response:
     return page(request, caller_of(request, DEPLOYING), "deploy.html")
 
 
+async def _variables_page(request: Request) -> Response:
+    """Show the form for one variable, and the names of those that the stack has."""
+    caller, stack = caller_of(request, DEPLOYING), value_of(request, "stack")
+    view = own_view(backend_of(request).view, caller.access)
+    if stack not in view.stacks:
+        raise NotFound(f"there is no stack {stack!r}")
+    specs = [spec for spec in specs_of(present_stack(view, stack)) if not spec.task.is_one_off]
+    users: dict[str, list[str]] = {}
+    for spec in specs:
+        for name in {**spec.task.environment, **kept_in(spec)}:
+            users.setdefault(name, []).append(spec.name)
+    return page(
+        request,
+        caller,
+        "variables.html",
+        stack=stack,
+        services=[spec.name for spec in specs],
+        variables=sorted(users.items())[:MAX_VARIABLES],
+        more=max(0, len(users) - MAX_VARIABLES),
+        kept={name for spec in specs for name in kept_in(spec)},
+        actions=ACTIONS_ON_VARIABLES,
+    )
+
+
 async def _plan(request: Request) -> Response:
     caller = caller_of(request, DEPLOYING)
     fields = await fields_of(request, MAX_FORM_BYTES)
+    order, shown = _order(request, fields), partial(_answer, request, caller)
     said: list[str] = []
 
     async def work(push: Push) -> None:
@@ -80,18 +128,18 @@ async def _plan(request: Request) -> Response:
             if kind == "notice":
                 said.append(str(value) if value.level is Level.HINT else value.text)
             elif kind == "unnamed":
-                await push(_shown(caller, "unnamed"))
+                await push(shown("unnamed"))
             else:
                 _check_stack(caller, value["stack"])
-                await push(_shown(caller, "plan", notes=_notes(said[:MAX_NOTES]), **_drawn(value)))
+                await push(shown("plan", notes=_notes(said[:MAX_NOTES]), **_drawn(value)))
 
-        if not fields.get("file", "").strip():
-            await push(_shown(caller, "empty"))
+        if not fields.get("name" if _is_variable(request) else "file", "").strip():
+            await push(shown("empty"))
             return
         try:
-            await run_child(backend_of(request), caller, PLAN, _order(fields), take)
+            await run_child(backend_of(request), caller, PLAN, order, take)
         except MeshswarmError as error:
-            await push(_shown(caller, "refused", error=error, notes=_notes(error.details)))
+            await push(shown("refused", error=error, notes=_notes(error.details)))
 
     return Pushing(work)
 
@@ -141,7 +189,8 @@ def _drawn(plan: Mapping[str, Any]) -> dict[str, object]:
 async def _deploy(request: Request) -> Response:
     """Deploy, and push the command's progress until the stack runs."""
     caller = caller_of(request, DEPLOYING)
-    order = _order(await fields_of(request, MAX_FORM_BYTES))
+    order = _order(request, await fields_of(request, MAX_FORM_BYTES))
+    shown = partial(_answer, request, caller)
     lines: deque[str] = deque(maxlen=MAX_NOTES)
     stack, is_accepted = "", False
 
@@ -154,16 +203,16 @@ async def _deploy(request: Request) -> Response:
                 is_accepted = True
             else:
                 stack = value
-            await push(_shown(caller, "deploying", stack=stack, lines=lines))
+            await push(shown("deploying", stack=stack, lines=lines))
 
         try:
             await run_child(backend_of(request), caller, DEPLOY, order, take)
         except MeshswarmError as error:
             back = return_button(backend_of(request).view, stack) if is_accepted else None
             ending = {"error": error, "notes": _notes(error.details), "is_accepted": is_accepted}
-            await push(_shown(caller, "failed", stack=stack, lines=lines, back=back, **ending))
+            await push(shown("failed", stack=stack, lines=lines, back=back, **ending))
         else:
-            await push(_shown(caller, "deployed", stack=stack, lines=lines))
+            await push(shown("deployed", stack=stack, lines=lines))
 
     return Pushing(work)
 
@@ -172,4 +221,7 @@ ROUTES = (
     Route("/ui/deploy", with_error_page(_page)),
     Route("/ui/deploy", _deploy, methods=["POST"]),
     Route("/ui/deploy/plan", _plan, methods=["POST"]),
+    Route(VARIABLES, with_error_page(_variables_page)),
+    Route(VARIABLES, _deploy, methods=["POST"]),
+    Route(f"{VARIABLES}/plan", _plan, methods=["POST"]),
 )

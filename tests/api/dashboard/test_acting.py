@@ -18,7 +18,8 @@ from meshswarm.cli.main import app
 from meshswarm.errors import MeshswarmError, Unavailable
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.credential import CredentialKind
-from meshswarm.store.commands import PutService
+from meshswarm.model.stack import StackSpec
+from meshswarm.store.commands import PutService, PutStack
 from meshswarm.store.topics.git import PutSource
 from tests.support.dev import is_alive, process_service
 from tests.support.following import source_spec
@@ -84,6 +85,7 @@ def test_each_verb_is_a_command_and_detaches_if_it_can(verb):
         ("do/volume-forget", "volumes=v+--force&node=n1", 400, "`volumes` must be a name"),
         ("what-if", "node=n1&event=melts", 400, "kill or drain"),
         ("deploy/plan", "file=" + "a" * 300_000, 413, "at most"),
+        ("variables", "stack=s&name=A&action=melt", 400, "set, remove, leave"),
         ("terminal/none", "command=sh", 404, "none"),
         ("terminal/none/key", "ls", 404, "closed"),
     ],
@@ -110,10 +112,22 @@ async def test_the_button_of_an_outdated_page_restores_nothing(tmp_path):
 
 async def test_a_viewer_changes_nothing(tmp_path):
     async with as_client(tmp_path, Access(role=AccessRole.VIEW)) as (_, _, http):
-        others = ("deploy", "deploy/plan", "terminal/t", "terminal/t/key")
+        others = (
+            "deploy",
+            "deploy/plan",
+            "variables",
+            "variables/plan",
+            "terminal/t",
+            "terminal/t/key",
+        )
         for path in (*(f"do/{verb}" for verb in VERBS), *others):
             assert 403 == (await http.post(f"/ui/{path}", data=FIELDS)).status_code, path
-        for path, status in (("deploy", 403), ("terminal/t", 403), ("what-if", 200)):
+        for path, status in (
+            ("deploy", 403),
+            ("variables", 403),
+            ("terminal/t", 403),
+            ("what-if", 200),
+        ):
             assert status == (await http.get(f"/ui/{path}")).status_code, path
 
 
@@ -256,3 +270,18 @@ async def test_buttons_stop_and_start_and_no_restart_succeeds_without_replicas(t
             assert replicas == [row.spec.replicas for row in backend.view.sorted_services()]
         answer = await http.post("/ui/do/service-restart", data={"service": "shop_off"})
         assert "shop_off has no replicas to restart" in answer.json()["message"]
+
+
+@pytest.mark.slow
+async def test_the_variables_of_another_stack_are_neither_listed_nor_changed(tmp_path):
+    async with as_client(tmp_path, SHOP_ONLY) as (manager, _, http):
+        for stack in ("shop", "bank"):
+            spec = idle_service(f"{stack}_db").spec
+            task = evolve(spec.task, environment={"KEY": "hunter2"})
+            services = (evolve(spec, stack=stack, task=task),)
+            await manager.propose(PutStack(spec=StackSpec(name=stack, services=services)))
+        own = (await http.get("/ui/variables?stack=shop")).text
+        assert (True, False) == ('value="KEY"' in own, "hunter2" in own)
+        assert 404 == (await http.get("/ui/variables?stack=bank")).status_code
+        change = {"stack": "bank", "name": "KEY", "value": "x", "action": "set"}
+        assert "there is no stack" in last_pieces(await http.post("/ui/variables", data=change))

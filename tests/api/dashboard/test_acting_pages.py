@@ -174,6 +174,26 @@ async def test_a_deploy_that_stays_failed_has_a_button_to_go_back(dev, chromium)
     dev.run("stack", "rm", "stuck", "--detach")
 
 
+async def test_one_variable_is_changed_with_its_plan(dev, chromium):
+    more = "    environment: {MODE: old, DATABASE_URL: hunter2}\n"
+    dev.deploy("services:\n" + service("app", more=more) + service("dns"), name="v")
+    async with browsing(chromium, socket_of(dev)) as page:
+        await page.goto("/ui/stacks/v")
+        await check_fit(page, "stack-buttons")
+        await page.get_by_role("link", name="Change a variable").click()
+        await page.wait_for_url("/ui/variables?stack=v")
+        await check_fit(page, "variables")
+        await page.get_by_role("button", name="MODE").click()
+        await page.get_by_label("New value").fill("new")
+        await expect(page.locator("#plan")).to_contain_text("environment MODE changed")
+        await check_fit(page, "variables-plan")
+        await page.click("#go")
+        await expect(page.locator("#answer h1")).to_have_text("v is deployed.")
+        await page.get_by_role("link", name="Change another variable").click()
+        await expect(page.locator("#names li").last).to_have_text("MODE changed here · v_app")
+    dev.run("stack", "rm", "v", "--detach")
+
+
 async def press(page, label: str, said: str, *, asks: bool = False, number: str = "") -> None:
     await page.locator("main").get_by_role("button", name=label).first.click()
     if number:

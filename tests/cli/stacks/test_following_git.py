@@ -6,6 +6,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.doctor.gather_cluster import ClusterFacts
+from meshswarm.actions.stacks.kept_variables import with_variable
 from meshswarm.actions.stacks.prepare import Choices, prepare
 from meshswarm.answers import LEADER, Answer, ManagerStatus
 from meshswarm.cli.main import main
@@ -14,9 +15,10 @@ from meshswarm.compose.load import Loaded
 from meshswarm.formats.text_codes import ON_NO_NODE
 from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
+from meshswarm.model.stack_revision import RevisionNote
 from meshswarm.model.task import TaskState, TaskStatus
 from meshswarm.reports.event_history import changes, past
-from meshswarm.store.commands import PutService, RemoveStack
+from meshswarm.store.commands import PutService, PutStack, RemoveStack
 from meshswarm.store.handlers.git.tracking import KEPT_EVENTS, MAX_DETAIL
 from meshswarm.store.topics.git import MendDrift, PauseSource, RemoveSource, ReportAttempt
 from meshswarm.store.topics.stack_revisions import RollBackStack
@@ -210,6 +212,21 @@ async def test_the_deploy_of_a_source_gets_no_note(attempt):
     loaded = Loaded(spec=StackSpec(name="shop", services=()), files=(), warnings=())
     await prepare(Exact(view), view, loaded, Choices(git_attempt=attempt), told.append)
     assert (not attempt) == any(str(event).startswith(FOLLOWS) for event in told)
+
+
+async def test_a_source_that_mends_keeps_a_variable_from_the_dashboard_and_comes_to_rest():
+    world, told = GitWorld("a", mends=True), []
+    changed = StackSpec(name="shop", services=(with_variable(spec_of("a"), "MODE", "new"),))
+    world.propose(PutStack(spec=changed, note=RevisionNote(rollback_on_failure=True)), "eve")
+    world.propose(MendDrift(stack="shop", version=world.row.version))
+    for commit in ("a", "b"):
+        written = StackSpec(name="shop", services=(spec_of(commit),))
+        loaded, choices = Loaded(spec=written, files=(), warnings=()), Choices(git_attempt=7)
+        stack, _ = await prepare(Exact(world.view), world.view, loaded, choices, told.append)
+        world.push(commit, *stack.services)
+        assert {"MODE": "new"} == world.view.find_service("shop_web").spec.task.environment
+        assert ("succeeded", {}) == (world.row.outcome.value, world.row.drift)
+    assert 2 == sum("keeps the change of MODE" in str(event) for event in told)
 
 
 def test_a_stack_that_would_come_back_is_not_removed(run):

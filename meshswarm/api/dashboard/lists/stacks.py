@@ -135,10 +135,12 @@ def stack_page(reading: Reading) -> ListPage | None:
         evolve(data, is_aside=True),
         Section("Jobs", ("Job", "Last run", "Schedule"), job_rows, is_aside=True),
     ]
-    links = (
+    links = [
         Link("Search its logs", f"/ui/logs?{urlencode({'of': name})}"),
         Link("Its events", f"/ui/events?{urlencode({'q': name})}"),
-    )
+    ]
+    if name in view.stacks and reading.access.role.includes(AccessRole.DEPLOY):
+        links.insert(0, Link("Change a variable", f"/ui/variables?{urlencode({'stack': name})}"))
     return ListPage(says, sections, buttons, links)
 
 
