@@ -6,8 +6,7 @@ The imports are lazy, so that each kind of work loads only its own modules.
 import asyncio
 import re
 import time
-from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from functools import partial
 from typing import Any
 
@@ -24,9 +23,7 @@ from meshswarm.store.view import Table, View
 lazy from meshswarm.actions import jobs
 lazy from meshswarm.actions.backups import copies, restoring, running
 lazy from meshswarm.actions.git import sources
-lazy from meshswarm.actions.logs.choice import services_of
-lazy from meshswarm.actions.logs.order import Line
-lazy from meshswarm.actions.logs.read import LogRequest, read_logs
+lazy from meshswarm.actions.logs.search import COLOUR, search_logs
 lazy from meshswarm.actions.nodes.availability import set_availability
 lazy from meshswarm.actions.services import stopping, verbs
 lazy from meshswarm.actions.simulation import question_of, state_and_managers
@@ -277,23 +274,34 @@ def outcome(found: Forecast, rows: Collection[SlotRow]) -> dict[str, object]:
 
 
 async def search(client: Client, order: Mapping[str, Any], tell: Tell) -> dict[str, object]:
-    """Return the number of matching lines, and the time, task and text of the last ones."""
-    view = await client.read(Table.STACKS, Table.SERVICES, Table.JOBS, Table.RUNS)
-    last: deque[Line] = deque(maxlen=order["lines"])
-    total = 0
+    """Return the number of matching lines, and the last ones as the page shows them."""
+    limits = {key: order[key] for key in ("around", "tail", "most")}
+    found = await search_logs(client, order["target"], order["text"], **limits, tell=tell)
+    lines = [
+        {
+            "at_ms": line.at_ms,
+            "task": line.label,
+            "parts": excerpt(line.text, "" if line.is_context else order["text"], order["chars"]),
+            "is_context": line.is_context,
+            "begins_group": line.begins_group,
+        }
+        for line in found.lines
+    ]
+    return {"total": found.total, "lines": lines}
 
-    async def keep(lines: Sequence[Line]) -> None:
-        nonlocal total
-        total += len(lines)
-        last.extend(lines)
 
-    grep = re.compile(re.escape(order["text"]), re.IGNORECASE)
-    request = LogRequest(targets=services_of(view, order["target"]), tail=order["tail"], grep=grep)
-    await read_logs(client, request, keep, tell)
-    return {
-        "total": total,
-        "lines": [(line.at_ms, line.label, line.text[: order["chars"]]) for line in last],
-    }
+def excerpt(line: str, text: str, chars: int) -> tuple[str, str, str]:
+    """Return the line without colours: before the text, the text, and after it.
+
+    Of a long line, return `chars` characters with the text among them.
+    """
+    line = re.sub(COLOUR, "", line)
+    match = re.search(re.escape(text), line, re.IGNORECASE)
+    begin, end = match.span() if match else (0, 0)
+    first = max(0, min(begin - chars // 4, len(line) - chars))
+    last = max(end, first + chars)
+    before, after = line[first:begin], line[end:last]
+    return "…" * (first > 0) + before, line[begin:end], after + "…" * (last < len(line))
 
 
 # --- `plan` and `deploy` for a pasted Compose file, or for one variable ---------------------------

@@ -12,6 +12,7 @@ from itertools import islice
 
 from meshswarm.actions.logs.copies import doubt_about, find_copies, read_copy
 from meshswarm.actions.logs.order import REMOVED, gap_text, kept_lines, why_unreadable
+from meshswarm.actions.logs.search import COLOUR
 from meshswarm.answers import TaskLines
 from meshswarm.api.backend import LOCAL_ADMIN, Backend
 from meshswarm.api.dashboard.stream import SHARE_OF_TURN
@@ -46,7 +47,7 @@ LOOK_S = 1.0
 FLUSH_S = 0.25
 RETRY_S = 3.0
 
-_CONTROL = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]|[\x00-\x08\x0a-\x1f\x7f]")
+_CONTROL = re.compile(COLOUR + r"|[\x00-\x08\x0a-\x1f\x7f]")
 """Colours and other commands for terminals."""
 
 

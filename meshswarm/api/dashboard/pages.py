@@ -145,12 +145,21 @@ MAX_OFFERED = 1_000
 """The names that the form suggests."""
 
 
+AROUND = ("0", "2", "5", "20")
+"""The numbers of lines around each match that the form offers."""
+
+MAX_WARNINGS = 10
+
+
 async def _search(request: Request) -> Response:
     """Show the form, and the lines that it has asked for. A refusal stands above the form."""
     caller, backend = caller_of(request), backend_of(request)
+    if (around := value_of(request, "around") or "0") not in AROUND:
+        raise Invalid(f"`around` must be one of {', '.join(AROUND)}")
     asked = {
         "target": value_of(request, "of").strip(),
         "text": value_of(request, "text"),
+        "around": int(around),
         "tail": TAIL,
     }
     status = 200
@@ -159,29 +168,26 @@ async def _search(request: Request) -> Response:
 
     async def take(kind: str, value: Any) -> None:
         if kind == "found":
-            lines = [
-                (instant(at or 0) or "", task, shown_line(text))
-                for at, task, text in value["lines"]
-            ]
-            found.update(value, lines=lines)
-        elif value.level is Level.WARNING:
-            warnings.append(f"Warning: {value.text}.")
+            for line in value["lines"]:
+                line["at"] = instant(line["at_ms"] or 0) or ""
+                line["parts"] = [shown_line(part) for part in line["parts"]]
+            found.update(value)
+        elif value.level in (Level.WARNING, Level.NOTE):
+            warnings.append(f"{value.level.value.title()}: {value.text}.")
 
-    if asked["target"]:
-        order = asked | {
-            "lines": KEPT_LINES,
-            "chars": MAX_LINE_CHARS + 1,
-        }  # one more shows that a line is cut
+    if asked["target"] or "text" in request.query_params:
+        order = asked | {"most": KEPT_LINES, "chars": MAX_LINE_CHARS - 2}  # two marks of a cut
         try:
             await run_child(backend, caller, LOG_SEARCH, order, take)
         except MeshswarmError as error:
-            status = status_of(error)
-            warnings.append(
-                f"The search failed: {'; '.join(filter(None, (error.message, error.hint)))}"
-            )
+            status, why = status_of(error), "; ".join(filter(None, (error.message, error.hint)))
+            warnings.insert(0, f"The search failed: {why}")
     view = own_view(backend.view, caller.access)
     names = sorted({*view.stacks, *view.service_ids, *view.job_ids})[:MAX_OFFERED]
-    values = asked | {"found": found, "warnings": warnings, "names": names}
+    warnings = list(dict.fromkeys(warnings))
+    if (more := len(warnings) - MAX_WARNINGS) > 0:
+        warnings[MAX_WARNINGS:] = [f"And {more} more. Search one service to see them."]
+    values = asked | {"found": found, "warnings": warnings, "names": names, "offered": AROUND}
     return page(request, caller, "log_search.html", status, **values)
 
 

@@ -254,6 +254,8 @@ async def test_a_real_stack_is_searched_rolled_back_and_removed(tmp_path, chromi
             await page.fill("[name=of]", "t")
             await page.keyboard.press("Enter")
             await expect(page.locator("#found samp")).to_have_text([f"Hello (2 {MARKUP}"])
+            await page.goto("/ui/logs?text=hello+(2&around=2")
+            await expect(page.locator("#found samp")).to_have_text([f"Hello (2 {MARKUP}", "other"])
             await check_looks(page, "logs")
 
             unasked = await page.request.post("/ui/do/stack-rollback", form={"stack": "t", "to": 1})
