@@ -4,7 +4,8 @@ import asyncio
 import logging
 import re
 
-from meshswarm.agent.runtimes.interface import LogLine, Runtime, RuntimeFailure, Stream
+from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
+from meshswarm.agent.runtimes.log_line import LogLine, Stream
 from meshswarm.agent.task_record import TaskRecord
 from meshswarm.ids import TaskId
 from meshswarm.model.task import Reason, TaskState, TaskStatus

@@ -13,7 +13,7 @@ from attrs import evolve
 from meshswarm.agent import manager_choice
 from meshswarm.agent.agent import Agent
 from meshswarm.agent.runtimes.fake import FakeRuntime
-from meshswarm.agent.runtimes.interface import LogLine
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.agent.session import KEY_REFUSED
 from meshswarm.agent.settings import AgentIdentity, AgentSettings
 from meshswarm.control.nodes.liveness import LivenessPolicy

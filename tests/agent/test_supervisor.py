@@ -13,7 +13,7 @@ from meshswarm.agent.files.file_store import FileStore
 from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.last_line import quotable
 from meshswarm.agent.runtimes.fake import FakeRuntime
-from meshswarm.agent.runtimes.interface import LogLine
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.agent.saved.state_file import Memory, MemoryFile
 from meshswarm.agent.supervisor import Supervisor
 from meshswarm.agent.task_record import Exit, Held, HeldState, TaskRecord

@@ -4,7 +4,7 @@ import pytest
 
 from meshswarm.agent.last_line import last_line
 from meshswarm.agent.runtimes.docker.engine.streams import terminal_frames
-from meshswarm.agent.runtimes.interface import LogLine
+from meshswarm.agent.runtimes.log_line import LogLine
 from tests.agent.ground import SLEEP, T1, ended
 from tests.docker.ground import DockerGround, started
 

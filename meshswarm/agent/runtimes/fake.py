@@ -15,13 +15,13 @@ from meshswarm.agent.probes import verdicts as probes
 from meshswarm.agent.runtimes.interface import (
     Board,
     Executed,
-    LogLine,
     Piece,
     Pipe,
     RuntimeFailure,
     Stats,
     killed_by,
 )
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.ids import TaskId
 from meshswarm.model.pipe import PipeKind, PipeRequest, WindowSize

@@ -9,10 +9,11 @@ import asyncio
 import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
-from typing import Literal, Protocol
+from typing import Protocol
 
-from attrs import evolve, field, frozen
+from attrs import evolve, frozen
 
+from meshswarm.agent.runtimes.log_line import LogLine, Stream
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.errors import MeshswarmError
 from meshswarm.formats.text_codes import GONE_FROM
@@ -37,9 +38,6 @@ replaced by the three bytes of U+FFFD, a line fits one message."""
 type Place = tuple[ServiceId, int]
 """A service's slot on this node."""
 
-Stream = Literal["stdout", "stderr"]
-STREAMS: tuple[Stream, ...] = ("stdout", "stderr")
-
 
 class RuntimeFailure(MeshswarmError):
     """Raised if a runtime could not carry out a call. `reason` is for programs."""
@@ -53,20 +51,6 @@ class RuntimeFailure(MeshswarmError):
 
 class DamagedLog(RuntimeFailure):
     """All readable lines of a log have been yielded, but others were lost."""
-
-
-@frozen(kw_only=True)
-class LogLine:
-    """One line that a task wrote, without its line end."""
-
-    stream: Stream
-    text: str
-    at_ms: int | None
-    """When the line was written; None if the runtime does not know."""
-    end: int = field(default=0, eq=False)
-    """The offset behind the line in its stream's file; 0 if `at_ms` is exact and never changes."""
-    is_open: bool = field(default=False, eq=False)
-    """Whether the line has no line end yet, so that a running task may still add to it."""
 
 
 @frozen(kw_only=True)

@@ -11,14 +11,8 @@ from pathlib import Path
 
 from attrs import define, evolve
 
-from meshswarm.agent.runtimes.interface import (
-    DamagedLog,
-    LogLine,
-    Pipe,
-    Runtime,
-    RuntimeFailure,
-    Stream,
-)
+from meshswarm.agent.runtimes.interface import DamagedLog, Pipe, Runtime, RuntimeFailure
+from meshswarm.agent.runtimes.log_line import LogLine, Stream
 from meshswarm.agent.task_record import HeldState
 from meshswarm.answers import NodeStats, TaskStats
 from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable

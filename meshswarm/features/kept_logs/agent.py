@@ -16,7 +16,8 @@ from pathlib import Path
 
 from attrs import Factory, define, evolve
 
-from meshswarm.agent.runtimes.interface import DamagedLog, LogLine, Runtime
+from meshswarm.agent.runtimes.interface import DamagedLog, Runtime
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.agent.serving.requests import Fullness, chunks_of
 from meshswarm.agent.task_record import HeldState, TaskRecord
 from meshswarm.cluster.agents.node_method import NodeMethod

@@ -18,7 +18,8 @@ from typing import BinaryIO
 from attrs import evolve, frozen
 
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.agent.runtimes.interface import MAX_LINE, LogLine
+from meshswarm.agent.runtimes.interface import MAX_LINE
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.agent.serving.requests import chunks_of, gap_chunk
 from meshswarm.errors import Invalid, NoRoom, NotFound
 from meshswarm.features.kept_logs.agent import (

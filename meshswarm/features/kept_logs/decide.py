@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from attrs import Factory, define, field, frozen
 from attrs.validators import deep_iterable, ge, lt, max_len
 
-from meshswarm.agent.runtimes.interface import LogLine, Stream
+from meshswarm.agent.runtimes.log_line import LogLine, Stream
 from meshswarm.ids import NodeId, TaskId
 from meshswarm.mesh.peers import Peer
 

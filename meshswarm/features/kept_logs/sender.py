@@ -15,7 +15,8 @@ from typing import cast
 
 from attrs import Factory, define
 
-from meshswarm.agent.runtimes.interface import DamagedLog, LogLine, Runtime
+from meshswarm.agent.runtimes.interface import DamagedLog, Runtime
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.agent.serving.requests import FRAME_BYTES, Fullness
 from meshswarm.agent.task_record import HeldState, TaskRecord
 from meshswarm.errors import MeshswarmError, Unavailable

@@ -12,7 +12,8 @@ import pytest
 from attrs import evolve
 
 from meshswarm.agent.last_line import last_line
-from meshswarm.agent.runtimes.interface import LogLine, Runtime, RuntimeFailure
+from meshswarm.agent.runtimes.interface import Runtime, RuntimeFailure
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.agent.task_record import HeldState
 from meshswarm.ids import TaskId
 from meshswarm.model.file import FileKind, FileUse, Reload

@@ -9,7 +9,8 @@ from urllib3.exceptions import ProtocolError
 
 from meshswarm.agent.runtimes.docker.containers.output import Output
 from meshswarm.agent.runtimes.docker.engine.streams import Latest, frames_of
-from meshswarm.agent.runtimes.interface import MAX_LINE, LogLine, RuntimeFailure
+from meshswarm.agent.runtimes.interface import MAX_LINE, RuntimeFailure
+from meshswarm.agent.runtimes.log_line import LogLine
 
 AT_MS = 1_767_225_600_000
 PIECE = 16 * 1024

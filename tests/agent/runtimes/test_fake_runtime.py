@@ -3,7 +3,8 @@
 import pytest
 
 from meshswarm.agent.runtimes.fake import FakeRuntime
-from meshswarm.agent.runtimes.interface import LogLine, Runtime
+from meshswarm.agent.runtimes.interface import Runtime
+from meshswarm.agent.runtimes.log_line import LogLine
 from tests.agent.ground import T1, Ground
 from tests.agent.runtimes.runtime_contract import RuntimeContract
 

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from meshswarm.agent.runtimes.interface import LogLine
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.entry.routing import Source
 from meshswarm.features.entry.agent import holds
 from meshswarm.features.entry.agent.document import certificates_file, file_name

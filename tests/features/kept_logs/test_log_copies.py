@@ -6,7 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshswarm.agent.runtimes.interface import MAX_LINE, LogLine
+from meshswarm.agent.runtimes.interface import MAX_LINE
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.agent.runtimes.process.output import TaskOutput
 from meshswarm.agent.task_record import HeldState, TaskRecord
 from meshswarm.errors import Invalid, NotFound, OutcomeUnknown, Unavailable

@@ -9,7 +9,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.agent.runtimes.docker.volumes.volume_engine import VolumeEngine
-from meshswarm.agent.runtimes.interface import LogLine
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.agent.serving.requests import Fullness, serve_logs
 from meshswarm.agent.task_record import HeldState, TaskRecord
 from meshswarm.errors import Corrupt, NotFound

@@ -49,7 +49,8 @@ from meshswarm.agent.runtimes.docker.networks import Networks
 from meshswarm.agent.runtimes.docker.volumes.content import Seeds
 from meshswarm.agent.runtimes.docker.volumes.task_volumes import Volumes
 from meshswarm.agent.runtimes.docker.watch import Watch
-from meshswarm.agent.runtimes.interface import Board, Executed, LogLine, Pipe, RuntimeFailure, Stats
+from meshswarm.agent.runtimes.interface import Board, Executed, Pipe, RuntimeFailure, Stats
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.agent.task_record import Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, ServiceId, TaskId
 from meshswarm.model.pipe import PipeKind, PipeRequest

@@ -23,7 +23,8 @@ from meshswarm.agent.files.files_dir import FilesRoot
 from meshswarm.agent.filled_placeholders import filled
 from meshswarm.agent.network.netserver import sockets
 from meshswarm.agent.runtimes import procfs
-from meshswarm.agent.runtimes.interface import STREAMS, RuntimeFailure, Stats
+from meshswarm.agent.runtimes.interface import RuntimeFailure, Stats
+from meshswarm.agent.runtimes.log_line import STREAMS
 from meshswarm.agent.runtimes.process import cgroup, launch_spec
 from meshswarm.agent.runtimes.process.fork_client import Spawner
 from meshswarm.agent.runtimes.process.launch_spec import Launch

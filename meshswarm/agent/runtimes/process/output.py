@@ -17,7 +17,8 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from meshswarm.agent.runtimes.interface import MAX_LINE, STREAMS, LogLine, Stream
+from meshswarm.agent.runtimes.interface import MAX_LINE
+from meshswarm.agent.runtimes.log_line import STREAMS, LogLine, Stream
 from meshswarm.agent.runtimes.process.task_dir import TaskDir
 from meshswarm.ids import TaskId
 

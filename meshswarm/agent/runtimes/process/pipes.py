@@ -19,7 +19,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from meshswarm.agent.runtimes import procfs
-from meshswarm.agent.runtimes.interface import Piece, RuntimeFailure, Stream
+from meshswarm.agent.runtimes.interface import Piece, RuntimeFailure
+from meshswarm.agent.runtimes.log_line import Stream
 from meshswarm.agent.runtimes.process.launch_spec import Launch
 from meshswarm.agent.runtimes.subprocesses import watch_end
 from meshswarm.formats.linux_calls import memfd_create

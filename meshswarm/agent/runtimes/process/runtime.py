@@ -26,7 +26,8 @@ from meshswarm.agent.probes import verdicts as probes
 from meshswarm.agent.probes.verdicts import address_of
 from meshswarm.agent.runtimes import port_pipe, procfs
 from meshswarm.agent.runtimes.bounded_threads import Calls
-from meshswarm.agent.runtimes.interface import Board, Executed, LogLine, Pipe, RuntimeFailure, Stats
+from meshswarm.agent.runtimes.interface import Board, Executed, Pipe, RuntimeFailure, Stats
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.agent.runtimes.process import host_calls, pipes
 from meshswarm.agent.runtimes.process.fork_client import allow_many_descriptors
 from meshswarm.agent.runtimes.process.host_calls import ProcessHost, ProcessOwner, ProcessState

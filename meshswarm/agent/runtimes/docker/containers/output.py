@@ -22,7 +22,8 @@ from meshswarm.agent.runtimes.docker.engine.streams import (
     end,
     next_of,
 )
-from meshswarm.agent.runtimes.interface import DamagedLog, LogLine, RuntimeFailure
+from meshswarm.agent.runtimes.interface import DamagedLog, RuntimeFailure
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.formats.wording import plain_line
 from meshswarm.model.task import Reason
 from meshswarm.pacing import wall_clock

@@ -23,7 +23,8 @@ from meshswarm.agent.runtimes.docker.containers.options import PRE_START
 from meshswarm.agent.runtimes.docker.containers.output import Output
 from meshswarm.agent.runtimes.docker.containers.pre_start_spec import in_words
 from meshswarm.agent.runtimes.docker.engine.calls import Engine, Json
-from meshswarm.agent.runtimes.interface import Board, DamagedLog, LogLine, RuntimeFailure
+from meshswarm.agent.runtimes.interface import Board, DamagedLog, RuntimeFailure
+from meshswarm.agent.runtimes.log_line import LogLine
 from meshswarm.agent.task_record import Exit, Held, HeldState
 from meshswarm.ids import ClusterId, NodeId, TaskId
 from meshswarm.model.task import Reason

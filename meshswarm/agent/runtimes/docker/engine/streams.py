@@ -13,7 +13,8 @@ from attrs import define, evolve
 from docker.types import CancellableStream
 
 from meshswarm.agent.runtimes.docker.engine import descriptions
-from meshswarm.agent.runtimes.interface import MAX_LINE, LogLine, Stream
+from meshswarm.agent.runtimes.interface import MAX_LINE
+from meshswarm.agent.runtimes.log_line import LogLine, Stream
 
 STDOUT = 1
 STDERR = 2
