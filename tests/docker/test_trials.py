@@ -78,6 +78,11 @@ async def test_a_trial_needs_nothing_of_the_cluster_and_leaves_nothing(ground, t
     assert not (tmp_path / "new").exists()
 
 
+async def test_any_engine_can_start_a_task_with_a_folder_inside_a_folder_of_the_project(ground):
+    inner = volume(name := f"site-{ground.cluster}", project_path="site", subpath="inner")
+    assert "" == await obstacle(ground, ground.spec("true", mounts=(inner,)), moving=[name])
+
+
 async def test_a_silent_engine_gives_no_verdict(ground, tmp_path):
     ground.host = f"unix://{tmp_path}/no-engine"
     with pytest.raises(Unavailable):

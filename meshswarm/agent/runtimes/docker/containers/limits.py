@@ -31,7 +31,7 @@ def check(spec: TaskSpec, traits: Traits) -> None:
     for mount in spec.mounts:
         if mount.kind is MountKind.IMAGE:
             _require(traits, IMAGE_MOUNT_SINCE, f"`type: image` of {mount.target}")
-        if mount.subpath:
+        if mount.subpath and not mount.project_path:  # for that, older engines get a bind mount
             _require(traits, SUBPATH_SINCE, f"`subpath: {mount.subpath}` of {mount.target}")
         if mount.recursive == "readonly":
             _require(traits, READONLY_SINCE, f"`recursive: readonly` of {mount.target}")
