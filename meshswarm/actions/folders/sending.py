@@ -68,7 +68,8 @@ def _with_version(spec: ServiceSpec, loaded: Loaded, edits: FolderEdits) -> Serv
     spec = evolve(spec, task=evolve(spec.task, labels=labels | ({key: mark} if mark else {})))
     whole = (use for use in loaded.folders if use.is_written and use.path == edits.folder.path)
     seed, stored = next((use.files for use in whole), ()), {file.name for file in loaded.files}
-    targets = [mount.target for mount in spec.task.mounts]
+    # The next deploy sorts the files like this too. Another order would replace the tasks again.
+    targets = next((use.targets for use in loaded.folders if use.service == spec.name), ())
     for mount in spec.task.mounts if seed and seed[0].source in stored else ():
         if mount.source == edits.volume and not mount.content:
             files = [evolve(use, target=mount.target) for use in seed]

@@ -271,6 +271,20 @@ async def test_a_part_of_the_folder_gets_the_edits_too(cluster):
     assert ["shop_web"] == await cluster.up()
 
 
+@pytest.mark.parametrize(
+    "volumes",
+    ["./conf:/conf, './words:/words:ro', /x", "/x, './words:/words:ro', ./conf:/conf"],
+    ids=["first", "last"],
+)
+async def test_the_deploy_after_an_edit_changes_nothing_beside_other_mounts(cluster, volumes):
+    cluster.mounting(web=volumes, proxy="/x, './conf/in:/in:ro'")
+    write(cluster.project, {"words/a": "1"})
+    await cluster.begin({"in/a": "1"})
+    cluster.edit({"in/a": "2"})
+    assert ["shop_proxy", "shop_web"] == await cluster.up()
+    assert ([], []) == (await cluster.planned(), await cluster.up())
+
+
 async def test_a_volume_of_release_0_6_is_compared_with_the_archive_that_filled_it(cluster):
     await cluster.begin({"a": "1", "state": "1", "up/photo": "1"})
     await cluster.propose(RemoveConfig(name=f"{VOLUME}.sent"))
