@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from tools.walk import oracle, promises, verdicts
+from tools.walk import oracle, promises, sights, verdicts
+from tools.walk.differences import Difference, table
+from tools.walk.project import FOLDERS, Mount
 from tools.walk.sides import Container
 from tools.walk.steps import Step
 from tools.walk.walker import Finding, drawn, shrunk
@@ -78,9 +80,133 @@ def test_only_since_may_add_the_log_of_a_removed_service(line, ours, theirs, fau
     assert faults == len(list(oracle.disagreements(Step(line), PROJECT, *sides)))
 
 
-def test_the_manual_has_each_difference_that_the_walker_excuses():
+NOT_DRAWN = {
+    "Nodes",
+    "Paths of the host",
+    "Single files",
+    "`volumes_from`",
+    "`post_start`",
+    "Timeouts",
+}
+"""The rows of the manual's table for which no judge needs an exception."""
+
+
+def test_the_exceptions_of_the_walker_are_the_rows_of_the_manual():
+    assert {row.value for row in Difference} == table().keys() - NOT_DRAWN
+    assert NOT_DRAWN <= table().keys()
+
+
+def test_a_judge_uses_each_exception():
     source = "".join(path.read_text() for path in Path(oracle.__file__).parent.glob("*.py"))
-    assert {True} == set(map(oracle.intended, re.findall(r'intended\("(.+?)"\)', source)))
+    assert {row.name for row in Difference} == set(re.findall(r"\bDifference\.([A-Z_]+)", source))
+
+
+def test_each_row_of_the_manual_says_why_it_does_no_harm():
+    assert [] == [topic for topic, cells in table().items() if len(cells) != 2 or not all(cells)]
+
+
+def test_the_seeds_draw_each_kind_of_mount_and_the_steps_that_change_them():
+    projects, lives = zip(*(drawn(seed, 10) for seed in range(100)), strict=True)
+    mounts = [(x, mount) for x in projects for mount in x.mounts if mount.role in x.needs]
+    kinds = {
+        (mount.is_folder, bool(mount.source), mount.is_read_only, mount.role in project.replicas)
+        for project, mount in mounts
+    }
+    assert 10 == len(kinds)  # an unnamed volume is never read-only
+    assert {*FOLDERS} <= {mount.source for _, mount in mounts}
+    words = {word for life in lives for step in life for word in step.words}
+    assert {"page", "no-page", "overwrite", "-V", "crash", "bad-migration", "unplug"} <= words
+
+
+WEB = ("web", 1)
+SIGHT = {
+    "owner:/mnt/a": "70:70:755",
+    "owner:/mnt/a/page1": "70:70:600",
+    "text:/mnt/a/page1": "p",
+    "free:/mnt/a": "1000",
+    "variable:DB": "db",
+    "host": "one",
+}
+
+
+def aspects(changes, *, mounts=(), unsent=()):
+    seen = {key: value for key, value in (SIGHT | changes).items() if value is not None}
+    project = evolve(PROJECT, mounts=mounts)
+    found = sights.mismatches({WEB: seen}, {WEB: SIGHT})
+    faults = sights.summarized(x for x in found if not sights.is_excused(x, project, unsent))
+    return [fault.partition(":")[0] for fault in faults]
+
+
+@pytest.mark.parametrize(
+    ("changes", "found"),
+    [
+        ({"host": "two", "free:/mnt/a": "900"}, []),
+        ({"text:/mnt/a/page1": "old"}, ["files"]),
+        ({"text:/mnt/a/page1": None, "owner:/mnt/a/page1": None}, ["files"]),
+        ({"owner:/mnt/a/lost+found": "0:0:700"}, ["files"]),
+        ({"owner:/mnt/a": "0:0:755"}, ["owners"]),
+        ({"free:/mnt/a": "100"}, ["free space"]),
+        ({"free:/mnt/a": None}, ["free space"]),
+        ({"variable:MORE": "1"}, ["variables"]),
+    ],
+)
+def test_a_container_must_see_what_it_sees_with_compose(changes, found):
+    assert found == aspects(changes)
+
+
+def test_an_edit_may_be_missing_only_until_the_next_up():
+    assert [] == aspects({"text:/mnt/a/page1": "old"}, unsent={"page1"})
+    assert ["files"] == aspects({"text:/mnt/a/page1": "old"}, unsent={"page2"})
+
+
+@pytest.mark.parametrize(
+    ("mount", "owner", "found"),
+    [
+        (Mount("web", "site", "/mnt/a", is_read_only=True), "0:0:444", []),
+        (Mount("web", "site", "/mnt/a", is_read_only=True), "0:0:600", ["owners"]),
+        (Mount("web", "site", "/mnt/a"), "0:0:444", ["owners"]),
+        (Mount("web", "media", "/mnt/a", is_read_only=True), "0:0:444", ["owners"]),
+    ],
+)
+def test_only_a_readable_file_of_a_read_only_folder_may_belong_to_root(mount, owner, found):
+    assert found == aspects({"owner:/mnt/a/page1": owner}, mounts=(mount,))
+
+
+def test_a_host_name_must_outlast_a_stop_if_it_does_with_compose():
+    names, renamed = sights.HostNames(), {WEB: {"host": "two"}}
+    assert [{}, {}] == [names.changes({WEB: SIGHT}), names.changes({})]
+    changes = names.changes(renamed)
+    assert 1 == len([*sights.misnamed(renamed, changes, {WEB: False})])
+    assert [] == [*sights.misnamed(renamed, changes, {WEB: True})]
+
+
+def test_two_replicas_must_not_share_a_host_name():
+    assert 1 == len([*sights.misnamed({WEB: SIGHT, ("web", 2): SIGHT}, {}, {})])
+
+
+@pytest.mark.parametrize(
+    ("codes", "wanted", "faults"),
+    [([0], 1, 0), ([], 1, 0), ([1, 0], 1, 0), ([0, 0], 1, 1), ([1, 1], 1, 1), ([0], 0, 1)],
+)
+def test_a_one_shot_service_runs_no_more_often_than_with_compose(codes, wanted, faults):
+    assert faults == len([*sights.miscounted(codes, wanted)])
+
+
+@pytest.mark.parametrize(
+    ("actions", "faults"), [("die start die start", 0), ("die die start start", 1)]
+)
+def test_replicas_must_not_all_stop_in_a_release(actions, faults):
+    released = outcome(after=[DB, DB], events=[(action, "db") for action in actions.split()])
+    assert faults == len([*promises.paused(evolve(released, before=[DB, DB]))])
+
+
+@pytest.mark.parametrize(
+    ("codes", "hosts"),
+    [(["cannot_start"], ["a"]), (["copy_behind"], []), (["not_running", "cannot_start"], [])],
+)
+def test_only_a_lasting_reason_of_a_running_stack_must_come_true(codes, hosts):
+    stack = {"fatal_nodes": ["a"], "exceptions": [{"code": code} for code in codes]}
+    assert hosts == verdicts.doomed_by(stack, verdicts.LASTING)
 
 
 def printed(document=None):
@@ -107,6 +233,8 @@ DOWN = {
     [
         (verdict("all is well"), "^$"),
         (verdict("something is wrong: 1 problem", DOWN), "^$"),
+        (verdict("", DOWN | {"sentence": f"{'long-name' * 12} is down"}), "^$"),
+        (verdict("", DOWN | {"sentence": "db is down" * 12}), "not whole"),
         (verdict("all is well", DOWN), "the text says"),
         (verdict("something is wrong: 1 problem"), "the text says"),
         (verdict("", DOWN | {"sentence": "db is d…"}), "not whole"),

@@ -12,6 +12,7 @@ from tests.support.forked import Forked
 from tests.support.seeds import sampled
 from tools.walk.app import IMAGE
 from tools.walk.life import Life
+from tools.walk.project import Mount
 from tools.walk.sides import Side
 from tools.walk.steps import Step
 from tools.walk.walker import Tally, drawn, live
@@ -25,9 +26,35 @@ PLAIN = evolve(
     has_worker=False,
     has_health_check=False,
     has_standby=False,
-    has_auto=False,
+    opts_out=False,
+    names_image=False,
+    mounts=(),
+    replicas={},
     has_named_volume=True,
     restart="always",
+)
+SHARING = evolve(
+    PLAIN,
+    names_image=True,
+    has_migration=True,
+    awaits_migration=True,
+    migration_restart="",
+    owner=1000,
+    replicas={"web": 2},
+    mounts=(
+        Mount("db", "", "/mnt/a"),
+        Mount("db", "site/inner", "/mnt/b", is_read_only=True),
+        Mount("web", "site", "/mnt/a"),
+        Mount("web", "conf", "/mnt/a/inner", is_read_only=True),
+        Mount("web", "media", "/mnt/b"),
+        Mount("migration", "media", "/mnt/a"),
+    ),
+)
+"""A project with replicas, a one-shot service, and each kind of mount."""
+
+SHORT = (
+    "up -d; edit page site/inner/page3; edit page site/added/page6; edit no-page site/page2; "
+    "edit page conf/page4; up -d; unplug {db}; down; up -d"
 )
 STEPS_BY_SEED = {1: 12, 2: 25, 3: 25}
 FOUND = {
@@ -47,15 +74,20 @@ def hosts():
 
 @pytest.fixture
 def life(hosts):
+    """A plain project, which has a standby only if the test asks for one."""
+    hosts.set_default(standby=False)
     made = Life(hosts, PLAIN)
     yield made
     made.end()
+    hosts.set_default(standby=True)
 
 
-@pytest.mark.parametrize("case", sampled([*sorted(FOUND), *STEPS_BY_SEED]))
+@pytest.mark.parametrize("case", sampled(["short", *sorted(FOUND), *STEPS_BY_SEED]))
 def test_a_life_has_no_fault(hosts, case):
-    """The case is the name of a life that once failed, or the seed of a random life."""
-    if case in FOUND:
+    """Further cases are the names of lives that once failed, and the seeds of random lives."""
+    if case == "short":
+        project, steps = SHARING, list(map(Step, SHORT.split("; ")))
+    elif case in FOUND:
         project, steps = PLAIN, list(map(Step, FOUND[case].split("; ")))
     else:
         project, steps = drawn(case, STEPS_BY_SEED[case])

@@ -3,7 +3,9 @@
 import argparse
 import secrets
 import sys
+import time
 from collections.abc import Sequence
+from math import inf
 
 from attrs import evolve
 
@@ -17,17 +19,24 @@ from tools.walk.world import World, world
 from tools.with_engine import install_traefik, traefik
 
 
-def main(arguments: Sequence[str]) -> int:
-    """Walk, and return 1 if a fault was found."""
+def command_line() -> argparse.ArgumentParser:
+    """Return the parser of the options."""
     parser = argparse.ArgumentParser(prog="python3 tools/run.py walk", description=__doc__)
     parser.add_argument(
         "--seed", type=int, help="The seed of the first life; by default a new one."
     )
     parser.add_argument("--lives", type=int, default=5, help="How many seeds to walk.")
     parser.add_argument("--steps", type=int, default=50, help="How many steps a life has.")
+    parser.add_argument("--minutes", type=float, default=inf, help="Begin no step after this time.")
     parser.add_argument("--no-shrink", action="store_true", help="Only print the faults.")
     parser.add_argument("--postgres", action="store_true", help="Use `standby: postgres`.")
     parser.add_argument("lines", nargs="*", help="Take these steps, such as 'stop {db}', instead.")
+    return parser
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Walk, and return 1 if a fault was found."""
+    parser = command_line()
     given = parser.parse_args(arguments)
     if obstacle := engine_obstacle():
         parser.error(obstacle)
@@ -37,7 +46,7 @@ def main(arguments: Sequence[str]) -> int:
     if traefik() is None:
         parser.error("Traefik is not installed")
     first = secrets.randbelow(10**9) if given.seed is None else given.seed
-    tally = Tally()
+    tally, until_s = Tally(), time.monotonic() + 60 * given.minutes
     start_server()
     with world() as hosts:
         hosts.add_entry()
@@ -47,17 +56,21 @@ def main(arguments: Sequence[str]) -> int:
             project, steps = drawn(seed, given.steps)
             project = evolve(project, has_route=True)
             if given.postgres:
-                project = evolve(
-                    project, runs_postgres=True, has_standby=True, has_named_volume=True
-                )
+                mounts = tuple(mount for mount in project.mounts if mount.role != "db")
+                project = evolve(project, has_standby=True, has_named_volume=True, mounts=mounts)
+                project = evolve(project, runs_postgres=True)
             print(f"seed {seed}: {project}", flush=True)
             found = []
-            for finding in live(hosts, project, [*map(Step, given.lines)] or steps, tally):
-                print(f"FAULT of seed {seed} at {finding}", flush=True)
+            for finding in live(hosts, project, [*map(Step, given.lines)] or steps, tally, until_s):
+                is_same_step = bool(found) and found[-1].steps == finding.steps
+                shown = evolve(finding, output="") if is_same_step else finding
+                print(f"FAULT of seed {seed} at {shown}", flush=True)
                 found.append(finding)
             if found and not given.no_shrink:
                 print_shrunk(hosts, project, found[0])
             print(f"walk: {tally}", flush=True)
+            if time.monotonic() > until_s:
+                break
     return int(tally.faulty > 0)
 
 

@@ -29,7 +29,41 @@ PROGRAMS = {
     "/www/cgi-bin/write": "echo; printf $QUERY_STRING, >> /data/rows && echo is=written",
     # An answer that has begun and then pauses would count as complete when its task stops.
     "/www/cgi-bin/db": "x=$(timeout 4 wget -qO- http://$DB/cgi-bin/facts 2>&1); echo; echo $x",
+    "/bin/writable": "awk '$4 ~ /^rw/ { print $2 }' /proc/mounts | grep -E \"^/($1)(/|$)\"",
+    "/www/cgi-bin/sight": r"""
+        exec 2> /dev/null
+        echo
+        tr '\0 ' '\n_' < /proc/1/environ | sed "s/^/variable:/; s/=$(hostname)$/=HOST/"
+        find /mnt -exec stat -c owner:%n=%u:%g:%a {} +
+        find /mnt -type f -exec grep -H '' {} + | sed 's/:/=/; s/^/text:/'
+        for path in $(writable 'mnt|data|dev/shm'); do
+            echo free:$path=$(($(stat -fc '%a * %S' $path)))
+        done
+        echo host=$(hostname)
+    """,
+    # Add a word to a file in each writable mount. The file belongs to another user than root.
+    "/bin/note": """
+        for path in $(writable mnt); do
+            printf $2, >> $path/$1 && chown 70:71 $path/$1 && sync $path/$1 $path || exit 1
+        done
+    """,
+    "/www/cgi-bin/note": "echo; note ${QUERY_STRING/,/ } && echo is=written",
+    "/www/cgi-bin/overwrite": """
+        echo
+        for file in $(find /mnt -name ${QUERY_STRING%,*}); do
+            printf ${QUERY_STRING#*,} > $file && sync $file && echo is=written
+        done
+    """,
+    "/bin/migrate": """
+        for path in $(writable mnt); do
+            printf $VARIABLE > $path/migrated && sync $path/migrated $path
+        done
+        facts $1
+    """,
 }
+
+TARGETS = ("/mnt/a", "/mnt/a/inner", "/mnt/b")
+"""Where a service may mount something. The image has a folder with a file at each place."""
 
 POSTGRES_IMAGE = "walk-postgres:1"
 
@@ -56,6 +90,10 @@ def saved_image() -> bytes:
     layer = Layer()
     layer.copy_busybox()
     layer.file("/etc/passwd", "root:x:0:0::/:/bin/sh\n")
+    layer.folder("/mnt")
+    for owner, target in enumerate(TARGETS, 33):
+        layer.folder(target, mode=0o775, owner=owner)
+        layer.file(f"{target}/seed", str(owner), mode=0o640)
     for path, script in PROGRAMS.items():
         layer.file(path, f"#!/bin/sh\n{script}\n", mode=0o755)
     return Image(layer=layer.close(), variables={"PATH": "/bin"}, command=("app",)).saved(IMAGE)
@@ -83,4 +121,5 @@ def ask(address: str, port: int, page: str) -> dict[str, str]:
             facts = facts_in(connection.getresponse().read().decode())
     except OSError, HTTPException:
         return {}
-    return {} if page == "facts" and "token" not in facts else facts  # the token comes last
+    last = {"facts": "token", "sight": "host"}.get(page)
+    return facts if last is None or last in facts else {}

@@ -1,18 +1,16 @@
-"""The first judge: does a step do what it does under Compose? Pure, but for reading the manual."""
+"""The first judge: does a step do what it does under Compose? Pure."""
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from functools import cache
-from pathlib import Path
 
 from attrs import evolve, frozen
 
 from tools.walk.app import facts_in
+from tools.walk.differences import Difference, intended
 from tools.walk.project import Project
 from tools.walk.sides import Container, Done
 from tools.walk.steps import Step
 
-MANUAL = Path(__file__).parents[2] / "meshswarm" / "docs" / "from-compose.md"
 ABSENT = ("kill", "pause", "rm", "create", "images", "attach")
 
 
@@ -44,29 +42,23 @@ class Outcome:
         return not self.renewed and len(self.before) == len(self.after)
 
 
-@cache
-def intended(topic: str) -> bool:
-    """Return whether the manual's table of differences has a row for this topic."""
-    table = MANUAL.read_text().partition("## Differences")[2].partition("\n## ")[0]
-    return f"\n| {topic} |" in table
-
-
 def disagreements(step: Step, project: Project, ours: Outcome, theirs: Outcome) -> Iterator[str]:
     """Yield each way in which an app or a script could tell the two sides apart."""
     code, wanted = ours.done.returncode, theirs.done.returncode
     if bool(code) != bool(wanted) or (7 in (code, wanted) and code != wanted):
         yield f"exit code: {code}; Compose has {wanted}: {theirs.done.stderr.splitlines()[-1:]}"
         return
-    keys = ["version", "variable"] + ([] if intended("Edited files") else ["file", "secret"])
+    keys = ["version", "variable"]
+    keys += [] if intended(Difference.EDITED_FILES) else ["file", "secret"]
     for role in project.names:
         here, there = (
-            {_only(container.facts, keys) for container in x.of(role)} for x in (ours, theirs)
+            sorted(_only(container.facts, keys) for container in x.of(role)) for x in (ours, theirs)
         )
         if here != there:
             yield f"containers: {role} has {here or None}, and {there or None} with Compose"
     for order in _orders(step, project, theirs) - _orders(step, project, ours):
         yield f"order: only with Compose, {order}"
-    if step.has("--since") and intended("Old logs"):
+    if step.has("--since") and intended(Difference.OLD_LOGS):
         ours = _without_old_logs(ours, theirs)
     if code in (0, 7) and (mine := _output(step, ours)) != (other := _output(step, theirs)):
         yield f"output: {mine}, and {other} with Compose"
@@ -113,9 +105,11 @@ def _output(step: Step, outcome: Outcome) -> object:
             return shown, step.has("--no-log-prefix") and "|" in text
         case "config" if step.has("json"):
             config = json.loads(text)
-            for service in config["services"].values() if intended("Extensions") else ():
+            for service in config["services"].values() if intended(Difference.EXTENSIONS) else ():
                 service.pop("x-meshswarm", None)
             return config
         case "config" | "ps" if step.kind == "config" or step.has("--services"):
             return sorted(text.split())
+        case "ps" | "ls" | "top" | "port" if not intended(Difference.LISTS):
+            return text
     return None

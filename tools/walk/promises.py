@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 
 from tools.walk.app import facts_in
@@ -61,6 +62,17 @@ def _unlike_folder(
         x for x in keys if any(container.facts[x] != getattr(project, x) for container in running)
     ):
         yield f"the {key} of {role} is not that of the folder"
+
+
+def paused(outcome: Outcome) -> Iterator[str]:
+    """Yield the roles with several replicas of which none ran at some moment of a release."""
+    running = Counter(container.role for container in outcome.before)
+    several = {role for role, count in running.items() if min(count, len(outcome.of(role))) > 1}
+    for action, role in outcome.events:
+        running[role] += {"start": 1, "die": -1}.get(action, 0)
+        if role in several and not running[role]:
+            several.remove(role)
+            yield f"pause: all replicas of {role} were stopped at once"
 
 
 def unforetold(plan: Done, project: Project, outcome: Outcome) -> Iterator[str]:

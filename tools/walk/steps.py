@@ -5,20 +5,39 @@ in any project and after any other steps. That lets the shrinker leave steps out
 """
 
 import re
+from collections.abc import Mapping
 from random import Random
 
 from attrs import frozen
+
+from tools.walk.project import PAGES
 
 RELEASE = "up -d --build --remove-orphans"
 """After this step, the cluster must run what the folder says, whatever happened before."""
 
 _ANY, _SOME = "[{db}|{web}|{web}|{worker}|{admin}]", "[|||{db}|{web}|{worker}|{web} {db}]"
 
+_PAGE = f"[{'|'.join(PAGES)}]"
+
+HOST_FAULTS = ("reboot", "stop-engine", "freeze-node", "unplug")
+MISHAPS = ("crash", "drain", *HOST_FAULTS)
+"""The kinds of steps after which each container must see what it saw before."""
+
+MOVES = ("move-in", "move-out")
+
+ONLY_OURS = (
+    *MOVES,
+    *("bad-release", "bad-migration", "rehearse", "rollback", "commit", "drain"),
+    *("backup", "search-logs", "read-as-neighbour", "overwrite", *HOST_FAULTS),
+)
+"""The first words of the steps that are not given to Compose."""
+
 WEIGHTS = {
-    # Compose's commands. `[a|b]` is a choice.
+    # Compose's commands. `[a|b]` is a choice, and `;` separates steps that follow each other.
     "up -d [||--build|--build] [||--remove-orphans|--wait|--force-recreate|--pull missing]": 10,
     f"up -d [|--build|--no-deps|--force-recreate] {_ANY}": 4,
     "up -d --scale {web}=2": 1,
+    "up -d [|--build] -V [||{web}|{db}]": 3,
     "--profile tools up -d": 1,
     "build [|-q|--no-cache] [|{web}]": 4,
     f"run --rm -T [||--no-deps|--build|-e VARIABLE=given] {_ANY} facts [0|0|7]": 8,
@@ -27,6 +46,7 @@ WEIGHTS = {
     f"start {_SOME}": 5,
     f"restart [||-t 5] {_SOME}": 4,
     "down [||-v|--remove-orphans|-t 5] [||{web}|{worker}|{db}]": 3,
+    "down; up -d [|--build]": 3,
     "scale {web}=[1|2|3]": 2,
     f"logs [||--no-log-prefix|--no-color|--tail 5|-t|--since 1h] {_SOME}": 6,
     "config [--format json|--services|--volumes|--profiles|--images|-q]": 3,
@@ -35,9 +55,18 @@ WEIGHTS = {
     "[kill|pause|rm -f|create|images|attach] {web}": 1,
     # Changes in the folder.
     "edit [version|version|variable|variable|file|secret]": 14,
-    "edit [has_worker|has_migration|has_standby|has_auto|has_second_volume|has_health_check]": 5,
+    "edit [has_worker|has_migration|has_standby|opts_out|has_second_volume|has_health_check]": 5,
+    "edit replicas": 1,
+    f"edit [page|page|no-page] {_PAGE}": 6,
+    f"edit [page|page|no-page] {_PAGE}; edit [page|no-page] {_PAGE}; up -d": 6,
+    "edit [version|variable]; up -d --build": 4,
+    # What the app does.
+    f"overwrite {_PAGE}": 3,
+    "crash [{db}|{web}|{worker}]": 3,
     # Steps that Compose lacks.
     "bad-release": 2,
+    "bad-migration": 2,
+    f"{RELEASE}; move-out; {RELEASE}": 1,
     "rehearse [|bad]": 2,
     "rollback [||{web}|{web}|--with-data]": 3,
     "backup run": 1,
@@ -47,11 +76,11 @@ WEIGHTS = {
     "search-logs [{db}|{web}|{web}|{worker}]": 3,
     "read-as-neighbour [{db}|{web}]": 1,
     "commit [|without-mount]": 1,
-    "drain [{db}|{web}]": 1,
-    "[reboot|stop-engine|freeze-node|unplug] [{db}|{web}]": 1,
+    "drain [{db}|{web}]": 2,
+    "[reboot|stop-engine|freeze-node|unplug|unplug] [{db}|{web}]": 3,
 }
 
-_UNLIKE_COMPOSE = ("bad-release", "rehearse", "rollback", "commit", "down")
+_UNLIKE_COMPOSE = ("bad-release", "bad-migration", "rehearse", "rollback", "commit", "down")
 
 
 @frozen
@@ -76,6 +105,10 @@ class Step:
         """The roles that the step names as services."""
         return [] if self.has("--scale") else re.findall(r"\{(\w+)\}", self.line)
 
+    def words_for(self, names: Mapping[str, str]) -> list[str]:
+        """Return the words, with the name of each role's service."""
+        return [word.format_map(names) for word in self.words]
+
     def has(self, word: str) -> bool:
         """Return whether the step has this word."""
         return word in self.words
@@ -87,9 +120,9 @@ def drawn_steps(random: Random, count: int) -> list[Step]:
     wants_release = steps[0].kind == "run"
     while len(steps) < count:
         (pattern,) = random.choices(list(WEIGHTS), list(WEIGHTS.values()))
-        if random.random() < (0.25 if wants_release else 0.03):
+        if random.random() < (0.4 if wants_release else 0.03):
             pattern, wants_release = RELEASE, False
         line = re.sub(r"\[(.*?)\]", lambda found: random.choice(found[1].split("|")), pattern)
-        steps.append(Step(" ".join(line.split())))
+        steps += (Step(" ".join(part.split())) for part in line.split(";"))
         wants_release |= steps[-1].kind in _UNLIKE_COMPOSE
-    return steps
+    return steps[:count]

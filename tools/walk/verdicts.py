@@ -1,6 +1,7 @@
 """The third judge: is "all is well" true, and does the cluster accept its own remedies? Pure."""
 
 import json
+import re
 import shlex
 from collections.abc import Collection, Iterator
 
@@ -13,6 +14,11 @@ from tools.walk.sides import Container, Done
 
 READING = ("why", "logs", "help", "events", "top", "ls", "ps", "status", "inspect")
 """The commands, and the verbs of commands, that change nothing."""
+
+LONG_NAME = re.compile(r"[\w.-]{20,}")
+
+LASTING = ("cannot_start", "no_standby", "stays_down")
+"""The reasons for a verdict of `fails` that do not pass by themselves."""
 
 
 @frozen(kw_only=True)
@@ -55,7 +61,9 @@ def inconsistent(verdict: Verdict) -> Iterator[str]:
     if verdict.problems is None:
         yield f"verdict: `status` has no list of problems: {verdict.document.stderr[-300:]}"
         return
-    yield from (f"verdict: {text}" for text in malformed(verdict.problems))
+    # A sentence may exceed its limit for the sake of long names.
+    rows = [{**row, "sentence": LONG_NAME.sub("NAME", row["sentence"])} for row in verdict.problems]
+    yield from (f"verdict: {text}" for text in malformed(rows))
     sentences = [row["sentence"] for row in errors_and_warnings(verdict.problems)]
     if ("all is well" in verdict.text.stdout.splitlines()) == bool(sentences):
         yield f"verdict: the JSON has {sentences}, and the text says: {verdict.text.stdout[:300]}"
@@ -85,6 +93,17 @@ def misjudged(stack: Row, name: str, volumes: Done) -> Iterator[str]:
         yield f"verdict: no copy of the data is in sync, but {stack['sentence']}"
     elif rows and is_copied and any(error["code"] == "no_standby" for error in stack["exceptions"]):
         yield f"verdict: the data has a copy, but {stack['sentence']}"
+
+
+def has_exception(stack: Row, codes: Collection[str]) -> bool:
+    """Return whether the stack's verdict has an exception with one of these codes."""
+    return any(exception["code"] in codes for exception in stack.get("exceptions", ()))
+
+
+def doomed_by(stack: Row, codes: Collection[str]) -> list[str]:
+    """Return the hosts whose loss a running stack would not survive, for one of these reasons."""
+    is_doomed = has_exception(stack, codes) and not has_exception(stack, ["not_running"])
+    return list(stack["fatal_nodes"]) if is_doomed else []
 
 
 def is_reading(words: tuple[str, ...]) -> bool:

@@ -3,10 +3,11 @@
 import time
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
+from math import inf
 from random import Random
 from textwrap import indent
 
-from attrs import Factory, define, evolve, frozen
+from attrs import Factory, define, frozen
 
 from tools.walk.life import Life
 from tools.walk.project import Project, drawn_project
@@ -53,12 +54,13 @@ class Tally:
 def drawn(seed: int, count: int) -> tuple[Project, list[Step]]:
     """Return the project and the first `count` steps of a seed."""
     random = Random(seed)
-    project = evolve(drawn_project(random), has_auto=Random(f"auto {seed}").random() < 0.4)
-    return project, drawn_steps(random, count)
+    return drawn_project(random), drawn_steps(random, count)
 
 
-def live(world: World, project: Project, steps: Sequence[Step], tally: Tally) -> Iterator[Finding]:
-    """Take the steps, print each, and yield their faults."""
+def live(
+    world: World, project: Project, steps: Sequence[Step], tally: Tally, until_s: float = inf
+) -> Iterator[Finding]:
+    """Take the steps, print each, and yield their faults. No step begins after `until_s`."""
     life = Life(world, project)
     try:
         for number, step in enumerate(steps, 1):
@@ -72,12 +74,14 @@ def live(world: World, project: Project, steps: Sequence[Step], tally: Tally) ->
             tally.faulty += bool(faults)
             tally.pairs.update(pairwise(step.kind for step in steps[:number]))
             for fault in faults:
-                script, output = tuple(life.script), life.last.stderr
+                script, output = tuple(life.shell.script), life.last.stderr
                 yield Finding(fault=fault, steps=steps[:number], script=script, output=output)
-            if faults and number == 1:
+            if faults and code and number == 1:
                 return  # all later steps would fail for the same reason
+            if time.monotonic() > until_s:
+                return
     finally:
-        tally.compared += life.compared
+        tally.compared += life.twin.compared
         life.end()
 
 

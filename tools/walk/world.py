@@ -14,8 +14,6 @@ from tools.rig.engine import Engine
 from tools.rig.fleet import CLIENTS, Fleet, fleet
 from tools.walk.app import saved_image, saved_postgres_image
 
-HOST_FAULTS = ("reboot", "stop-engine", "freeze-node", "unplug")
-
 UNHEALTHY_S = 18.0
 """How long a condition lasts. That is enough for the cluster to replace the host."""
 
@@ -38,6 +36,12 @@ class World:
             engine.load(saved)
         server = ("git", "daemon", "--export-all", f"--base-path={hosts.folder}")
         self.rig.spawn(CLIENTS, server, subprocess.DEVNULL)
+        self.set_default(standby=True)  # as `cluster init` does
+
+    def set_default(self, *, standby: bool) -> None:
+        """Choose whether new stacks get a standby."""
+        option = "--standby" if standby else "--no-standby"
+        Dev(self.hosts.folder).run("cluster", "defaults", option, timeout_s=180)
 
     def add_postgres(self) -> None:
         """Give all engines the image of the database with PostgreSQL, which must be installed."""
