@@ -153,7 +153,7 @@ secrets: {pw: {file: pw}}""",
 
 @pytest.mark.covered_by(
     "tests/actions/test_own_builds.py::test_a_build_for_staging_does_not_reach_production",
-    "tests/actions/test_own_builds.py::test_another_stacks_build_in_a_nodes_engine_is_refused",
+    "tests/actions/test_own_builds.py::test_another_stacks_build_in_a_nodes_engine_is_not_run",
     "tests/actions/test_own_builds.py::"
     "test_changed_sources_are_announced_and_built_only_on_request",
     "tests/actions/test_own_builds.py::test_a_pushed_image_that_was_built_again_is_announced",

@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from meshswarm.actions.stacks.rollback import _check_capacity
-from meshswarm.actions.standby.takeovers import _check_move, plan_takeover
+from meshswarm.actions.standby.takeovers import check_move, plan_takeover
 from meshswarm.cli.cluster.summary import summary
 from meshswarm.control.nodes.kept_tasks import why_node_stays
 from meshswarm.errors import Conflict
@@ -138,7 +138,7 @@ def test_a_drain_says_what_keeps_the_volume_group_and_goes_on_once_there_is_capa
 def test_a_move_to_a_node_without_capacity_is_refused():
     world = _crowded(B)
     with pytest.raises(Conflict, match=f"data cannot move to b: {LACKS}") as refused:
-        _check_move(world.view, world.row, world.view.nodes[B.id], force=False)
+        check_move(world.view, world.row, world.view.nodes[B.id], force=False)
     assert "meshswarm node ps b" == refused.value.hint
 
 

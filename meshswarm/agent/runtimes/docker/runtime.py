@@ -60,7 +60,6 @@ from meshswarm.store.assignments import Assignment
 
 log = logging.getLogger(__name__)
 
-
 RELIST_S = 10.0
 VERSION_TIMEOUT_S = 5.0
 

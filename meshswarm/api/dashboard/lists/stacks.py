@@ -115,7 +115,7 @@ def stack_page(reading: Reading) -> ListPage | None:
     serving = sum(state.serving > 0 for state in states)
     serve = "serves" if serving == 1 else "serve"
     says = [evolve(said, rest=f"{serving:,} of {counted(len(states), 'service')} {serve}.")]
-    buttons = []
+    buttons: list[Button] = []
     if kept and kept[-1].outcome in _FAILED:
         why = plain_line(kept[-1].reason)
         says.append(Sentence(Tone.OK, (Stress(f"Revision {kept[-1].number} failed:"), f" {why}")))
