@@ -60,7 +60,7 @@ def main(arguments: Sequence[str]) -> int:
                 project = evolve(project, has_standby=True, has_named_volume=True, mounts=mounts)
                 project = evolve(project, runs_postgres=True)
             print(f"seed {seed}: {project}", flush=True)
-            found = []
+            found: list[Finding] = []
             for finding in live(hosts, project, [*map(Step, given.lines)] or steps, tally, until_s):
                 is_same_step = bool(found) and found[-1].steps == finding.steps
                 shown = evolve(finding, output="") if is_same_step else finding

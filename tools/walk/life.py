@@ -266,8 +266,8 @@ class Life:
         if self.twin.is_apart or name in self.twin.unsent(x.role for x in self.ours.running()):
             return NOTHING  # only one side may have the page
         self.shell.script.append(f"# the app writes `{APP_TEXT}` to {path}, if it can")
-        for side in (self.twin.side, self.ours):
-            answers = [side.ask(x, f"overwrite?{name},{APP_TEXT}") for x in side.running()]
+        page, sides = f"overwrite?{name},{APP_TEXT}", (self.twin.side, self.ours)
+        answers = [side.ask(container, page) for side in sides for container in side.running()]
         if any(answers):
             self.twin.overwritten.add(path)
             self._rewritten.add(path)
