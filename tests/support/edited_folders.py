@@ -95,10 +95,10 @@ class Cluster(FakeClient):
     def edit(self, files):
         write(self.project / "conf", files)
 
-    async def begin(self, files):
+    async def begin(self, files, **choices):
         """Deploy these files, and fill the volume as the first task does."""
         self.edit(files)
-        await self.up()
+        await self.up(**choices)
         shutil.copytree(self.project / "conf", self.volume, symlinks=True)
         hold = {"service": "shop_web", "slot": "1", "node_id": "id-a", "names": (VOLUME,)}
         await self.propose(HoldVolumes(**hold, placed_at=self.view.index))

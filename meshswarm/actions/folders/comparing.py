@@ -16,7 +16,7 @@ from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.errors import Conflict, MeshswarmError, Unavailable
 from meshswarm.features.project_folders import decide
-from meshswarm.features.project_folders.decide import LocalFolder, Merge, SentFolder
+from meshswarm.features.project_folders.decide import LocalFolder, Merge, Outcome, SentFolder
 from meshswarm.features.project_folders.messages import LOOK, Asked, Change, Seen, packed, unpacked
 from meshswarm.features.project_folders.states import FOLDER, UNSEEN, is_file, is_same
 from meshswarm.formats import codec
@@ -90,6 +90,8 @@ class Comparison:
     choice: OnConflict = OnConflict.REFUSE
     is_commit: bool = False
     """Whether the project is a git source's checkout."""
+    moves_in: bool = False
+    """Whether the deploy takes the folders over from containers of Compose."""
     refusals: list[str] = Factory(list)
     ways_out: list[str] = Factory(list)
 
@@ -139,6 +141,7 @@ async def _compared(
     local = await asyncio.to_thread(
         listing_of, loaded.directory, folder.path, loaded.withheld, is_commit=comparison.is_commit
     )
+    local, choice = evolve(local, moves_in=comparison.moves_in), comparison.choice
     holders, present = _holders(view, volume), _users(present_specs(view, folder.stack), volume)
     for path, why in sorted(local.skipped.items())[:MAX_NAMED] if holders else ():
         comparison.tell(note(f"{shown(folder, path)} {why}, so its changes here are not sent"))
@@ -152,11 +155,11 @@ async def _compared(
     edits = FolderEdits(volume=volume, folder=folder, users=names, stored=stored, sent=sent)
     if is_new:
         return edits
-    latest = await asyncio.to_thread(decide.with_version, sent, sent.at(None), local)
+    latest = (await asyncio.to_thread(decide.with_edits, sent, sent.at(None), local, choice)).sent
     running = {spec.task.labels.get(SENT_LABEL + volume, "") for spec in present}
     is_edited = {sent.mark, *running} != {latest.mark}
     if not (holders or is_edited):
-        return edits
+        return evolve(edits, sent=latest)
     marks, failures = await _marks(comparison, volume, holders or asking_nodes(view))
     if not holders:  # a task that could not start may have filled the volume
         marks = {node_id: seen for node_id, seen in marks.items() if not seen.is_empty}
@@ -165,14 +168,15 @@ async def _compared(
     if not marks:
         return evolve(edits, sent=latest, is_known=is_edited)
     base = sent.at(next(iter(marks.values())).mark)
-    _tell_of_spared(comparison, folder, sent, base, local)
-    edits = evolve(edits, sent=await asyncio.to_thread(decide.with_version, sent, base, local))
+    outcome = await asyncio.to_thread(decide.with_edits, sent, base, local, choice)
+    _tell_of_spared(comparison, folder, outcome, base, local)
+    edits = evolve(edits, sent=outcome.sent)
     nodes = [
-        await _merged(comparison, edits, local, view.nodes[node_id], seen.mark, sent.at(seen.mark))
-        for node_id, seen in marks.items()
+        await _merged(comparison, edits, outcome, local, NodeEdits(node=node, mark=seen.mark), sent)
+        for node, seen in ((view.nodes[node_id], seen) for node_id, seen in marks.items())
     ]
-    for node in nodes if comparison.choice is OnConflict.REFUSE else ():
-        comparison.refusals.extend(_conflicts_in_words(edits, node))
+    for node in nodes if choice is OnConflict.REFUSE else ():
+        comparison.refusals.extend(_conflicts_in_words(edits, outcome, node))
         comparison.ways_out.extend(_copy_commands(edits, node, present))
     return evolve(edits, nodes=tuple(nodes))
 
@@ -274,32 +278,37 @@ def _refuse_failures(
 def _tell_of_spared(
     comparison: Comparison,
     folder: ProjectPath,
-    sent: SentFolder,
+    outcome: Outcome,
     base: decide.States,
     local: LocalFolder,
 ) -> None:
-    spared = decide.spared(sent, base, local)
-    if files := [shown(folder, x) for x in spared if base[x] != FOLDER and not local.skips(x)]:
+    spared = sorted(x for x in outcome.spared if local.states.get(x, base.get(x)) != FOLDER)
+    if files := [shown(folder, x) for x in spared if not (x in local.states or local.skips(x))]:
         names = listed(files, most=3)
         comparison.tell(note(f"the volume keeps what this copy of the project lacks: {names}"))
+    if files := [shown(folder, x) for x in spared if x in local.states]:
+        said = "these files are not sent, since another copy of the project has changed them"
+        comparison.tell(note(f"{said}: {listed(files, most=3)}"))
 
 
 async def _merged(
     comparison: Comparison,
     edits: FolderEdits,
+    outcome: Outcome,
     local: LocalFolder,
-    node: Node,
-    mark: str | None,
-    base: decide.States,
+    found: NodeEdits,
+    before: SentFolder,
 ) -> NodeEdits:
-    wanted = edits.sent.at(None)
-    edited = [x for x in decide.differing(base, wanted) if x in local.states or x not in wanted]
+    node, base, wanted = found.node, before.at(found.mark), outcome.sent.at(None)
+    edited = [
+        x for x in decide.differing(base, wanted) if wanted.get(x) in (None, local.states.get(x))
+    ]
     if not edited:
-        return NodeEdits(node=node, mark=mark)
+        return found
     paths = decide.paths_to_see(edited, base, wanted)
     if (seen := await _look(comparison.client, node, edits.volume, paths)) is None:
         raise Unavailable(f"{edits.volume} has just left {node.name}", hint="deploy again")
-    merge = await asyncio.to_thread(decide.merge, edits.sent, base, edited, seen, comparison.choice)
+    merge = await asyncio.to_thread(decide.merge, outcome, base, edited, seen, comparison.choice)
     doomed = [edits.shown(x.path) for x in merge.changes if not x.want and x.have != FOLDER]
     if doomed and not seen.can_delete:
         raise Conflict(
@@ -308,13 +317,16 @@ async def _merged(
             hint=f"delete the files with `meshswarm exec {edits.users[0]} -- rm FILE`, and deploy "
             "again",
         )
-    return NodeEdits(node=node, mark=mark, merge=merge)
+    return evolve(found, merge=merge)
 
 
-def _conflicts_in_words(edits: FolderEdits, node: NodeEdits) -> Iterator[str]:
+def _conflicts_in_words(edits: FolderEdits, outcome: Outcome, node: NodeEdits) -> Iterator[str]:
     for change in node.merge.conflicts:
         yours = "you have a new version" if change.want else "you have deleted it"
         theirs = "has the app's version" if change.have else "does not have the file"
+        if change.path in outcome.disputed and change.have:
+            yours = "you have another version" if change.want else "you lack it"
+            theirs = "has one that this copy of the project has never had"
         yield f"{edits.shown(change.path)}: {yours}, and {node.node.name} {theirs}"
 
 

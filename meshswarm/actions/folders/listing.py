@@ -35,6 +35,9 @@ SETTLED_NS = 2 * 10**9
 GIT_S = 30.0
 """How long git may take to list the tracked files."""
 
+FRESH_NS = 24 * 3_600 * 10**9
+"""The age up to which a clone counts as a pipeline's checkout, with newly built untracked files."""
+
 _OF_DATABASE = "has the files of a database"
 
 
@@ -63,7 +66,18 @@ def listing_of(
             notes.write_text(json.dumps(settled))
     listed = _without_journals(listed)
     tracked = listed.keys() if is_commit else _tracked(Path(directory), top)
-    return LocalFolder(states=listed, skipped=skipped, tracked=tracked, sender=_sender(directory))
+    modified = _tracked(Path(directory), top, "--modified") if tracked and not is_commit else ()
+    cloned_ns = _cloned_ns(project := Path(directory).resolve())
+    # A new clone at the same place is another working copy.
+    sender = json.dumps([socket.gethostname(), str(project), cloned_ns])
+    return LocalFolder(
+        states=listed,
+        skipped=skipped,
+        tracked=tracked,
+        modified=modified or (),
+        sender=hashlib.sha256(sender.encode()).hexdigest()[:8],
+        is_fresh=cloned_ns is not None and cloned_ns > now_ns - FRESH_NS,
+    )
 
 
 def _walk(top: Path, withheld: Container[str]) -> tuple[dict[str, os.stat_result], dict[str, str]]:
@@ -101,30 +115,27 @@ def _without_journals(listed: States) -> dict[str, str]:
     }
 
 
-def _tracked(project: Path, top: Path) -> Collection[str] | None:
+def _tracked(project: Path, top: Path, *options: str) -> Collection[str] | None:
     """Return the paths below `top` that git tracks; None if no repository has the folder."""
     places = (top, *top.parents, project, *project.parents)
     if not any(os.path.lexists(place / ".git") for place in places):
         return None
     try:
-        command = ("git", "-c", "core.fsmonitor=false", "ls-files", "-z")
+        command = ("git", "-c", "core.fsmonitor=false", "ls-files", "-z", *options)
         said = subprocess.run(command, cwd=top, capture_output=True, timeout=GIT_S).stdout
     except OSError, subprocess.TimeoutExpired:
-        return ()  # only the working copy that has sent an untracked file can delete it
+        return ()  # only the working copy that has had an untracked file can delete it
     files = [os.fsdecode(name) for name in said.split(b"\0") if name]
     return {*files, *(parent for name in files for parent in parents_of(name))}
 
 
-def _sender(directory: str) -> str:
-    """Return an id of the working copy. A new clone at the same place gets another one."""
-    project = Path(directory).resolve()
-    made_ns = []
+def _cloned_ns(project: Path) -> int | None:
+    """Return when the repository around the project was made; None if there is none."""
     for place in (project, *project.parents):
         with suppress(OSError):  # git writes these files once, for a clone or for a work tree
             git = place / ".git"
-            made_ns.append((git / "description" if git.is_dir() else git).stat().st_mtime_ns)
-    text = json.dumps([socket.gethostname(), str(project), made_ns[:1]])
-    return hashlib.sha256(text.encode()).hexdigest()[:8]
+            return (git / "description" if git.is_dir() else git).stat().st_mtime_ns
+    return None
 
 
 def states_in(seed: bytes) -> States:

@@ -6,7 +6,7 @@ They belong to no revision of the stack, so neither `down` nor a rollback change
 import asyncio
 import itertools
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.actions.files import row_of
 from meshswarm.client import Client
@@ -26,7 +26,7 @@ PIECES_LABEL = "io.meshswarm.pieces"
 """The label of a record's first config with the endings of the further ones."""
 
 MAX_PIECES = 8
-"""How many configs a record may take. The oldest versions are forgotten to fit."""
+"""How many configs a record may take. The oldest versions and copies are forgotten to fit."""
 
 _PIECE_BYTES = MAX_BYTES[FileKind.CONFIG]
 
@@ -86,12 +86,15 @@ async def write_record(
 
 def _fitted(sent: SentFolder) -> bytes:
     while len(data := packed(sent)) > MAX_PIECES * _PIECE_BYTES:
-        if len(sent.versions) <= 1:
+        if len(sent.versions) <= 1 and len(sent.copies) <= 1:
             raise Conflict(
                 f"the list of the folder's files takes more than {MAX_PIECES} configs",
                 hint="mount the folder with `:ro`, or put its files into the image",
             )
-        sent = SentFolder(first=sent.first, versions=sent.versions[1:], senders=sent.senders)
+        if len(sent.versions) > max(1, len(sent.copies)):
+            sent = evolve(sent, versions=sent.versions[1:])
+        else:
+            sent = evolve(sent, copies=sent.copies[1:])
     return data
 
 

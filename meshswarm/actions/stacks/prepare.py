@@ -170,6 +170,7 @@ async def folder_edits(
         tell=tell,
         choice=choices.on_conflict,
         is_commit=bool(choices.git_attempt),
+        moves_in=choices.moves_in,
     )
     return await compare_folders(comparison, part_of(stack, choices.only))
 
