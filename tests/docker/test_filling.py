@@ -1,5 +1,6 @@
 """No task gets a part of an archive, and no archive goes over data. The engine is in memory."""
 
+import asyncio
 import io
 import tarfile
 from contextlib import asynccontextmanager, nullcontext
@@ -185,3 +186,34 @@ async def test_files_without_a_time_get_the_present_one(engine, tmp_path, monkey
         with tarfile.open(fileobj=io.BytesIO(b"".join(written))) as sent:
             assert files == {x.name.split("/")[-1]: sent.extractfile(x).read() for x in sent}
             assert min(member.mtime for member in sent) >= int(archive.stat().st_mtime)
+
+
+async def test_tasks_wait_until_the_new_folder_of_a_group_is_shown(engine, tmp_path, monkeypatch):
+    """The mountpoint shows the replaced folder until then, and no mount on it succeeds."""
+    (folder := tmp_path / "live/volumes/data").mkdir(parents=True)
+    (tmp_path / "live/scratch").mkdir()
+    (tmp_path / "0").write_bytes(tar_of({"a": b""}))
+    monkeypatch.setattr("os.sync", list)
+    monkeypatch.setattr("meshswarm.agent.volumes.folders.in_group", lambda _: folder)
+    shown, create = [folder.stat().st_ino], engine.create
+
+    def mount(*arguments):
+        assert shown[-1] == folder.stat().st_ino
+        create(*arguments)
+
+    async def show(_):
+        shown.append(folder.stat().st_ino)
+
+    async def start():
+        async with seeds.sown(assignment(runs=spec), tmp_path, show):
+            mount("task", {}, None)
+
+    engine.create, engine.containers, engine.is_running = mount, lambda _: [], bool
+    engine.volume = lambda name: {"Name": name} if name == engine.name else None
+    seeds = Seeds(engine, Calls("test", 1), Board(), "cluster", "node")
+    seed = FileUse(kind=FileKind.CONFIG, source="seed", target="/d", form=FileForm.SEED)
+    spec = task_spec(mounts=(evolve(filling(engine)._mount, target="/d"),), files=(seed,))
+    async with asyncio.TaskGroup() as tasks:
+        for name in ("first", "second"):
+            tasks.create_task(start(), name=name)
+    assert 2 == len(shown) == len(set(shown))

@@ -289,7 +289,7 @@ class DockerRuntime:
         files = self._files.files(self.kind, assignment.task.id)
         async with (
             self.volumes.promised(assignment, declared) as (named, warnings),
-            self.seeds.sown(named, files) as sown,
+            self.seeds.sown(named, files, self.volumes.show_group) as sown,
         ):
             return descriptions.warned(await self._create_container(sown), warnings)
 

@@ -43,6 +43,8 @@ REPORT_S = 2.0
 """The time between two reports of a task's progress."""
 
 Report = Callable[[str], None]
+Show = Callable[[Assignment], Awaitable[None]]
+"""Makes sure that the engine sees the task's volumes that have a standby."""
 Fetched = Callable[[str, int, Report], AbstractAsyncContextManager[Path | None]]
 """Provides the archive with a digest, as known at a log index; None if a user has discarded it."""
 
@@ -69,7 +71,9 @@ class Seeds:
         """One lock per volume, so that tasks that share it wait until it is full."""
 
     @asynccontextmanager
-    async def sown(self, assignment: Assignment, files: Path) -> AsyncIterator[Assignment]:
+    async def sown(
+        self, assignment: Assignment, files: Path, show: Show | None = None
+    ) -> AsyncIterator[Assignment]:
         """Fill the task's empty volumes, and yield the task with mounts that this engine knows.
 
         `files` has the task's configs. Raises `RuntimeFailure`.
@@ -90,7 +94,7 @@ class Seeds:
                 seed = seeds.get(mount.target)
                 is_sown = mount.kind is MountKind.VOLUME and (seed or mount.project_path)
                 if is_sown or mount.kind is MountKind.PROJECT:
-                    mounts += await self._sow(assignment, mount, seed)
+                    mounts += await self._sow(assignment, mount, seed, show)
                 else:
                     mounts.append(mount)
             yield evolve(assignment, spec=evolve(spec, mounts=tuple(mounts)))
@@ -118,7 +122,9 @@ class Seeds:
             subpath=mount.subpath,
         )
 
-    async def _sow(self, assignment: Assignment, mount: Mount, seed: Path | None) -> list[Mount]:
+    async def _sow(
+        self, assignment: Assignment, mount: Mount, seed: Path | None, show: Show | None
+    ) -> list[Mount]:
         volume = self._volume_of(mount)
         filling = Filling(self._engine, volume, str(assignment.spec.image))
         try:
@@ -127,6 +133,8 @@ class Seeds:
                     await self._fill_large(assignment, mount, filling)
                 elif seed is not None:
                     await self._changes.run(_fill_small, filling, seed)
+                if filling.has_new_folder and show is not None:
+                    await show(assignment)
                 if not (mount.subpath and mount.project_path):
                     return [volume]
                 is_folder = mount.kind is MountKind.VOLUME

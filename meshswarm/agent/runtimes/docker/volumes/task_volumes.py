@@ -351,6 +351,8 @@ class Volumes:
             old = Mount(kind=MountKind.VOLUME, source=known[mount.target], target=mount.target)
             try:
                 await self._changes.run(filling.copy_from, old)
+                if filling.has_new_folder and self.show_group is not None:
+                    await self.show_group(assignment)
             except RuntimeFailure as failure:
                 if failure.reason is Reason.IMAGE_NOT_FOUND:  # the caller pulls the image
                     raise

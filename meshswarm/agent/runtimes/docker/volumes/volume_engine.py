@@ -252,6 +252,9 @@ class Filling:
         self._engine, self._image, self._name = engine, image, str(volume.source)
         self._mount = evolve(volume, target=TARGET, read_only=False, no_copy=True, subpath="")
         self._helper = self._marker = f"{self._name}-filling"
+        self.has_new_folder = False
+        """Whether the folder in a volume group was replaced. The engine cannot mount the volume
+        until the group has shown it again, since the old folder still covers its mountpoint."""
 
     def is_there(self) -> bool:
         """Return whether the volume exists, and no copy into it was interrupted."""
@@ -320,6 +323,7 @@ class Filling:
             if self._is_used():  # that task would keep the replaced folder
                 raise RuntimeFailure(Reason.MOUNT_FAILED, "another task has started with it")
             scratch.rename(folder)
+            self.has_new_folder = True
         finally:
             shutil.rmtree(scratch, ignore_errors=True)
             engine.remove(helper)
