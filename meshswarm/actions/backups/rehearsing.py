@@ -55,6 +55,8 @@ class _Candidate:
     """The services that get other tasks."""
     files: Sequence[Content]
     """The new configs and secrets."""
+    edited: Collection[str] = ()
+    """The services that mount a folder with edits, which a copy of the data lacks."""
 
 
 async def rehearse(
@@ -65,10 +67,12 @@ async def rehearse(
     *,
     wanted: bool | None,
     always: bool = False,
+    edited: Collection[str] = (),
 ) -> None:
     """Rehearse the stack with these configs and secrets, if it starts other tasks, or `always`.
 
-    `wanted` is the user's choice, or None for the default.
+    `wanted` is the user's choice, or None for the default. The `edited` services mount a folder
+    with edits that the copy lacks.
 
     :raises MeshswarmError: if the release fails. If `wanted`, also if the result is unknown.
     """
@@ -77,13 +81,19 @@ async def rehearse(
     view = await client.read()
     files = [x for x in files if not await has_content(client, x, view.file(x.kind, x.name))]
     candidate = _Candidate(
-        view=view, stack=stack, changed=_changed(view, stack, files), files=files
+        view=view, stack=stack, changed=_changed(view, stack, files), files=files, edited=edited
     )
     if not wanted:
         await _by_default(client, candidate, tell)
     elif not (candidate.changed or always):
         tell(note("nothing is rehearsed, since no service changes"))
     else:
+        if edited:
+            tell(
+                warning(
+                    f"the rehearsal runs {listed(sorted(edited))} without your edits of folders"
+                )
+            )
         try:
             await _rehearse(client, candidate, tell)
         except (Conflict, NotFound) as error:
@@ -94,13 +104,19 @@ async def rehearse(
             ) from None
 
 
-def foretell(view: View, stack: StackSpec, changed: set[str], wanted: bool | None) -> list[Notice]:
+def foretell(
+    view: View,
+    stack: StackSpec,
+    changed: set[str],
+    wanted: bool | None,
+    edited: Collection[str] = (),
+) -> list[Notice]:
     """Return what a plan says about the rehearsal of a release that changes these services."""
     said = "the release will be rehearsed on a copy of the data first"
     if wanted is not None:
         return [note(said)] if wanted and changed else []
     try:
-        group = _default_group(view, stack, changed)
+        group = _default_group(view, stack, changed, edited)
     except Conflict as error:
         return [note(f"the release will not be rehearsed: {error.message}")]
     return (
@@ -141,6 +157,8 @@ async def _rehearse(
     if left := sorted(x.name for x in stack.services if not rehearsals.can_rehearse(x)):
         tell(warning(f"the rehearsal leaves out {listed(left)}: meshswarm help rollouts"))
     new, old = await run(release, candidate.files, tell, group=group), RehearsalRun()
+    if group is not None:
+        new = _without_unsure(new, _unsure(stack, candidate.edited))
     if failed := next((x for x in new.failures if view.service_named(x.service)), None):
         tell(info(f"{failed.service} has failed on the copy; trying the present version there"))
         present, title = _present(view, release, failed), f"{stack.name} as it runs now"
@@ -218,7 +236,35 @@ def _migrations(stack: StackSpec, changed: Collection[str]) -> list[str]:
     return [spec.name for spec in migrations_of(stack) if spec.name in changed and spec.replicas]
 
 
-def _default_group(view: View, stack: StackSpec, changed: set[str]) -> VolumeGroup | None:
+def _unsure(stack: StackSpec, edited: Collection[str]) -> set[str]:
+    """Return the services that may fail on a copy only because it lacks the edits of folders.
+
+    A migration counts only if it mounts such a folder, or waits for a migration that does.
+    """
+    migrations, unsure = {spec.name for spec in migrations_of(stack)}, set(edited)
+    for _ in stack.services:
+        for spec in stack.services:
+            needed = {dependency.service for dependency in spec.depends_on}
+            # Any service may need the schema, whether or not it waits for the migration.
+            if unsure & (needed & migrations if spec.name in migrations else needed | migrations):
+                unsure.add(spec.name)
+    return unsure
+
+
+def _without_unsure(run: RehearsalRun, unsure: Collection[str]) -> RehearsalRun:
+    """Return the run without the failures of these services. Raise if it has no other ones."""
+    failures = [failure for failure in run.failures if failure.service not in unsure]
+    if run.failures and not failures:
+        raise RehearsalUnknown(
+            "the result of the rehearsal is unknown, since the copy lacks your edits of folders",
+            details=[run.failures[0].text],
+        )
+    return evolve(run, failures=failures)
+
+
+def _default_group(
+    view: View, stack: StackSpec, changed: set[str], edited: Collection[str]
+) -> VolumeGroup | None:
     """Return the volume group on whose clone the release is rehearsed by default.
 
     Return None for a first deploy, and for a release without a changed migration or without data.
@@ -229,6 +275,8 @@ def _default_group(view: View, stack: StackSpec, changed: set[str]) -> VolumeGro
     is_deployed = any(view.service_named(spec.name) for spec in stack.services)
     if not (migrations and is_deployed and rehearsals.data_for(view, stack.services)):
         return None
+    if _unsure(stack, edited).issuperset(migrations):
+        raise Conflict(f"a copy of the data lacks your edits of folders for {listed(migrations)}")
     release = release_of(view, stack, changed)
     if not {*migrations} & {*release.migrations}:
         raise Conflict(f"{listed(migrations)} cannot run on a copy")
@@ -239,7 +287,7 @@ async def _by_default(client: Client, candidate: _Candidate, tell: Tell) -> None
     """Rehearse a release with a migration. Raise only `RehearsalFailed`, and report all else."""
     stack, changed = candidate.stack, candidate.changed
     try:
-        if (group := _default_group(candidate.view, stack, changed)) is None:
+        if (group := _default_group(candidate.view, stack, changed, candidate.edited)) is None:
             return
     except Conflict as error:
         tell(note(f"the release is not rehearsed: {error.message}"))

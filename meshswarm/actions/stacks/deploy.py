@@ -26,7 +26,6 @@ from meshswarm.actions.events import (
     info,
     note,
     warn,
-    warning,
 )
 from meshswarm.actions.folders.comparing import FolderEdits
 from meshswarm.actions.folders.sending import edits_sent, planned_changes, take_back, with_versions
@@ -78,7 +77,6 @@ from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.stack_revision import StackRevision
 from meshswarm.store.commands import ScaleService
-from meshswarm.store.lookups.stack_revisions import migrations_of
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.backups.rehearsing import rehearse
@@ -154,11 +152,9 @@ async def rehearse_only(client: Client, loaded: Loaded, choices: Choices, *, tel
     loaded, choices = await _built(client, loaded, choices, tell, WAIT_S)
     before = await state_for(client, loaded)
     spec, _ = await prepare(client, before, loaded, choices, ignore)  # the plan had its warnings
-    _rehearsal_with(
-        await folder_edits(client, before, loaded, spec, choices, ignore), spec, True, tell
-    )
+    edited = planned_changes(await folder_edits(client, before, loaded, spec, choices, ignore))
     _, spec = await _fetched(client, before, loaded, spec, choices, WAIT_S, tell)
-    await rehearse(client, spec, loaded.files, tell, wanted=True, always=True)
+    await rehearse(client, spec, loaded.files, tell, wanted=True, always=True, edited=edited)
 
 
 async def with_images(client: Client, loaded: Loaded, choices: Choices, tell: Tell) -> Loaded:
@@ -196,10 +192,11 @@ async def submit(
     spec, bindings = await prepare(client, before, loaded, choices, tell)
     edits = await folder_edits(client, before, loaded, spec, choices, tell)
     spec = with_versions(spec, loaded, edits)
-    choices = evolve(choices, recreated={*choices.recreated, *planned_changes(edits)})
+    edited = planned_changes(edits)
+    choices = evolve(choices, recreated={*choices.recreated, *edited})
     part, spec = await _fetched(client, before, loaded, spec, choices, fetch_s, tell)
-    wanted = _rehearsal_with(edits, spec, choices.rehearsal_of(loaded), tell)
-    await rehearse(client, spec, loaded.files, tell, wanted=wanted)
+    wanted = choices.rehearsal_of(loaded)
+    await rehearse(client, spec, loaded.files, tell, wanted=wanted, edited=edited)
     for line in _removals(effect_of(before, specs_of(spec), spec.name).removed, loaded.left_out):
         tell(info(line))
     put = await revisions.put_command(client, before, loaded, spec, choices, tell)
@@ -244,19 +241,6 @@ async def submit(
         guarded=guarded,
         revision=revisions.number_of(after, spec.name),
     )
-
-
-def _rehearsal_with(
-    edits: Sequence[FolderEdits], spec: StackSpec, wanted: bool | None, tell: Tell
-) -> bool | None:
-    """Return the choice for `rehearse`. A copy of the data lacks the edits of writable folders."""
-    folders = listed([str(folder.folder) for folder in edits if folder.changes])
-    if folders and wanted:
-        tell(warning(f"the rehearsal runs without the edits in {folders}"))
-    elif folders and wanted is None and migrations_of(spec):
-        tell(note(f"the release is not rehearsed: a copy of the data lacks the edits in {folders}"))
-        return False
-    return wanted
 
 
 async def _fetched(

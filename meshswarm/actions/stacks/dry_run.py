@@ -438,7 +438,8 @@ async def plan(
     warn_of_names(end, loaded.spec.name, tell=record)
     await tell_of_far_standbys(client, end, loaded.spec.name, record)
     stack = evolve(loaded.spec, services=found.specs)
-    for notice in foretell(found.before, stack, found.started, choices.rehearsal_of(loaded)):
+    wanted = choices.rehearsal_of(loaded)
+    for notice in foretell(found.before, stack, found.started, wanted, found.edited):
         record(notice)
     changes = plan_of(
         loaded.spec.name,

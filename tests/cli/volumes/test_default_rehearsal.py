@@ -8,6 +8,7 @@ from attrs import evolve
 from meshswarm.actions.backups import rehearsing
 from meshswarm.actions.backups.rehearsal_run import Failure, RehearsalRun, _examine
 from meshswarm.actions.events import ignore
+from meshswarm.actions.stacks import deploy, dry_run
 from meshswarm.answers import NodeStats, TaskStats
 from meshswarm.errors import Conflict, Denied
 from meshswarm.features.backup.decide.route_requests import RouteRequest
@@ -192,3 +193,26 @@ def test_data_that_cannot_be_cloned_is_not_rehearsed(cluster, monkeypatch):
     for command in ("plan", "deploy"):
         assert (0, []) == (shop.release(2, command, db=PLAIN, top=top), shop.runs)
         assert "rehearsed: no mirrored volume group has all of its data" in shop.said
+
+
+def edit_folder_of(monkeypatch, service):
+    for module in (deploy, dry_run):
+        monkeypatch.setattr(module, "planned_changes", lambda _: {service: ()})
+
+
+def test_edits_in_a_folder_of_another_service_do_not_spare_a_migration(shop, monkeypatch):
+    edit_folder_of(monkeypatch, "t_web")
+    assert (0, False) == (shop.release(2, migration=1), "rehears" in shop.said)
+    shop.outcomes = [ran("t_migrate"), ran()]
+    assert (1, "app:2") == (shop.release(3), shop.image)
+    assert "the release has failed its rehearsal: t_migrate has failed" in shop.said
+    shop.outcomes = [ran(HOME)]
+    assert (0, "app:4") == (shop.release(4), shop.image)
+    assert "unknown, since the copy lacks your edits of folders" in shop.said
+
+
+def test_a_migration_that_mounts_an_edited_folder_is_not_rehearsed(shop, monkeypatch):
+    edit_folder_of(monkeypatch, "t_migrate")
+    for command in ("plan", "deploy"):
+        assert (0, []) == (shop.release(2, command), shop.runs)
+        assert "rehearsed: a copy of the data lacks your edits of folders for t_mi" in shop.said
