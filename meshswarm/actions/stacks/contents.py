@@ -32,7 +32,7 @@ async def put_files(client: Client, loaded: Loaded, tell: Tell = ignore) -> dict
 
     :raises Conflict: if a config or secret with this name exists and does not belong to the stack.
     """
-    versions: dict[str, Version] = {}
+    versions, sent = dict[str, Version](), set[str]()
     for file in loaded.files:
         present = await row_of(client, file.kind, file.name)
         labels = _labels(loaded.spec.name, file, present)
@@ -40,11 +40,12 @@ async def put_files(client: Client, loaded: Loaded, tell: Tell = ignore) -> dict
         command = await put(client, file.kind, file.name, file.data, labels, version)
         is_stored = _is_stored(command, present) or has_same_files(file, present)
         if not is_stored:  # `events` would report it as a change
+            sent.add(file.name)
             outcome = await client.propose(command)
             version = version if outcome.effects == ((file.name, "unchanged"),) else outcome.index
         versions[pin_key(file.kind, file.name)] = Version(version)
-    if loaded.taken:
-        tell(info(f"sent files of the project: {in_words(loaded.taken)}"))
+    if taken := [part for part in loaded.taken if any(x.name in sent for x in part.contents)]:
+        tell(info(f"sent files of the project: {in_words(taken)}"))
     return versions
 
 

@@ -19,7 +19,6 @@ from meshswarm.actions.images.delivery import Delivery, keepers_for
 from meshswarm.actions.images.scope import scope_of
 from meshswarm.actions.stacks.folder_archive import FolderArchive
 from meshswarm.actions.stacks.folder_volumes import (
-    folder_volumes,
     holders_of,
     mounts_in,
     new_volumes,
@@ -55,7 +54,7 @@ Key = tuple[MountKind, str]
 async def check_folders(
     view: View, loaded: Loaded, stack: StackSpec, tell: Tell, *, writers_stop: bool = False
 ) -> None:
-    """Say where the data of each folder lies. Raise `Conflict` if a folder cannot be taken."""
+    """Say where the data of each new folder will lie. Raise `Conflict` if one cannot be taken."""
     warn(tell, warnings_of_parts(view, loaded))
     if loaded.withheld:
         project = await asyncio.to_thread(os.path.realpath, loaded.directory)
@@ -64,16 +63,15 @@ async def check_folders(
         )
         why = "which only the folder's default stack uses for variables and secrets"
         tell(note(f"the folders of {stack.name} are sent without {files}, {why}"))
-    holders, volumes = holders_of(view), folder_volumes(loaded, stack)
-    due = _due(view, loaded, stack)
-    if not writers_stop and (new := new_volumes(view, loaded, stack)):
+    new, due = new_volumes(view, loaded, stack), _due(view, loaded, stack)
+    if new and not writers_stop:
         await asyncio.to_thread(_refuse_written, loaded.directory, new.values())
     for (kind, _), archive in due.items():
         total = await asyncio.to_thread(archive.size)
         if kind is MountKind.VOLUME:
             tell(info(f"{archive.name} ({size(total)}) is copied to the cluster"))
-    for volume, folder in volumes.items():
-        tell(note(whereabouts(volume, folder, holders.get(volume, ()))))
+    for volume, folder in new.items():
+        tell(note(whereabouts(volume, folder, ())))
 
 
 async def with_contents(

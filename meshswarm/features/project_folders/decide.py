@@ -14,6 +14,7 @@ from meshswarm.features.project_folders.states import (
     EXECUTABLE,
     FILE,
     FOLDER,
+    is_file,
     is_same,
 )
 from meshswarm.model.volume import OnConflict
@@ -163,11 +164,13 @@ class Outcome:
     """The paths that the copy lacks or has in another version, and that stay as they were sent."""
     disputed: States = Factory(dict)
     """The changed paths whose sent version the copy has never had, each with the one it had."""
+    added_before: Collection[str] = ()
+    """The files that a deploy has added already, and that the mark has lost in a rollback."""
 
 
 def with_edits(sent: SentFolder, base: States, local: LocalFolder, choice: OnConflict) -> Outcome:
     """Return the record whose latest version is `base` with the edits of this working copy."""
-    had = sent.had_by(local.sender)
+    had, latest = sent.had_by(local.sender), sent.at(None)
     spared, disputed = _sorted_out(sent, base, local)
     if choice is OnConflict.KEEP:
         spared, disputed = spared | disputed, set()
@@ -191,6 +194,7 @@ def with_edits(sent: SentFolder, base: States, local: LocalFolder, choice: OnCon
         ),
         spared=spared,
         disputed={path: (had or {}).get(path, "") for path in disputed},
+        added_before={x for x in wanted.keys() - base.keys() if wanted[x] == latest.get(x)},
     )
 
 
@@ -316,6 +320,8 @@ def merge(
             is_untouched = bool(have) and is_same(have, outcome.disputed[path])
         elif have and is_same(have, sent.taken_over.get(path, "")) and not is_same(have, want):
             is_untouched = False
+        if path in outcome.added_before and is_file(have) and not is_untouched:
+            continue  # the rollback has left it, since the app has written to it
         changes[path] = Change(path=path, have=have, want=want)
         # A database may have all its new data in its journal.
         if have.startswith(DATABASE) or not (is_untouched or (not have and want == FOLDER)):

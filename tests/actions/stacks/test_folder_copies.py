@@ -8,6 +8,7 @@ import pytest
 from meshswarm.errors import Conflict
 from meshswarm.features.project_folders import decide
 from meshswarm.features.project_folders.agent import on_disk
+from meshswarm.store.topics.stack_revisions import RollBackStack
 from tests.support.edited_folders import Cluster, git, read, write
 
 
@@ -143,3 +144,25 @@ async def test_a_file_that_moved_in_is_the_users_once_git_has_it(cluster):
         check_out(cluster, origin, text, {"a": text})
         await cluster.up()
     assert {"a": "2"} == read(cluster.volume)
+
+
+async def test_an_added_file_that_outlasts_a_rollback_is_no_conflict(cluster):
+    await cluster.begin({"a": "1"})
+    cluster.edit({"a": "2", "new": "2"})
+    await cluster.up()
+    await cluster.start()
+    write(cluster.volume, {"new": "2, app"})
+    await cluster.propose(RollBackStack(name="shop", to=1, builds_on=2))
+    await cluster.start()
+    await cluster.up()
+    assert {"a": "2", "new": "2, app"} == read(cluster.volume)
+    cluster.edit({"new": "3"})
+    assert ["conf/new"] == await refused(cluster)
+
+
+async def test_a_deploy_without_changes_says_nothing_about_the_folder(cluster):
+    await cluster.begin({"a": "1"})
+    lines = ("sent files of the project", "do not reach this host")
+    assert all(map(cluster.has_said, lines))
+    await cluster.up()
+    assert not any(map(cluster.has_said, lines))

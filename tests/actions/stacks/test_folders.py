@@ -180,7 +180,7 @@ async def test_a_later_deploy_does_not_send_the_archive_again(tmp_path):
         await cluster.start()
         cluster.uploaded = 0
         assert "unchanged" == (await cluster.deploy())["shop_db"]
-        assert cluster.has_said(f"the data of ./data lies in the volume {DATA} on b")
+        assert not cluster.has_said(f"the data of ./data lies in the volume {DATA}")
         await cluster.propose(RemoveStack(name="shop"))
         await cluster.deploy()
         assert (0, DATA, "") == (cluster.uploaded, *_source(cluster.task()))
