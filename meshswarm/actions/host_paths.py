@@ -14,7 +14,7 @@ from meshswarm.control.colocation.finding import ColocatedGroup
 from meshswarm.control.standby.prospects import prospect_of
 from meshswarm.control.standby.wanted import volumes_in
 from meshswarm.errors import Conflict, Denied, Invalid, MeshswarmError, Unavailable
-from meshswarm.features.compose_projects.decide import old_project
+from meshswarm.features.compose_projects.decide import OldProject, old_project
 from meshswarm.features.compose_projects.messages import MAX_ITEMS, Question
 from meshswarm.features.host_paths.decide import Looks, bindings, new_paths, new_volumes
 from meshswarm.formats import codec
@@ -86,26 +86,26 @@ async def locate(
     return Located(specs=tuple(specs), commands=tuple(found.commands))
 
 
-async def bindings_from_compose(
+async def stopped_project(
     client: Client, view: View, stack: StackSpec, tell: Tell
-) -> list[BindPaths]:
-    """Return the commands that bind a new stack to the data of its stopped Compose project.
+) -> OldProject | None:
+    """Return the project of Compose whose unnamed volumes and host names a new stack inherits.
 
     :raises Conflict: if Compose still runs the project, and the project has data.
     """
     if names_in(view, stack.name):
-        return []
+        return None
     sights, silent = await sights_of(client, view, Question(project=stack.name))
     _check_data_on_absent_nodes(view, stack, silent, tell)
     if (old := old_project(view, stack, sights)) is None:
-        return []
+        return None
     if old.is_running and any(container.written for container in old.sight.containers):
         raise Conflict(
             f"Docker Compose runs {stack.name} on {old.node.name}, and has its data",
             hint="`meshswarm up -d` in its folder moves it in; for a separate stack, choose "
             "another name",
         )
-    return [bind for bind in old.bindings() if bind.has_unnamed]
+    return old
 
 
 def _check_data_on_absent_nodes(

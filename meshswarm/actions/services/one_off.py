@@ -16,7 +16,7 @@ from meshswarm.actions.checks.colocation import groups_with
 from meshswarm.actions.events import Tell, ignore, info
 from meshswarm.actions.files import put, with_templates
 from meshswarm.actions.folders.sending import send_edits
-from meshswarm.actions.host_paths import bindings_from_compose, locate
+from meshswarm.actions.host_paths import locate, stopped_project
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.services import stopping
 from meshswarm.actions.stacks.changes import completed, with_kept_replicas
@@ -90,7 +90,7 @@ async def spec_in_folder(
     A registry's image keeps its deployed digest, so a newer version cannot convert the data.
     """
     view = await state_for(client, loaded)
-    await bindings_from_compose(client, view, loaded.spec, tell)  # refuses a second writer
+    await stopped_project(client, view, loaded.spec, tell)  # refuses a second writer
     built = await with_images(client, loaded, choices, tell)
     part = with_kept_variables(view, part_of(with_kept_replicas(view, built), choices.only), tell)
     await check_folders(view, built, part, ignore)

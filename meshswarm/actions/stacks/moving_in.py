@@ -169,6 +169,7 @@ async def move_in(
                 if x.replicas != 1 and not x.autoscale
             ]
             loaded = scaled(load_with(choices.project, list(choices.only)), counts)
+        loaded = evolve(loaded, spec=old.with_host_names(loaded.spec))
         for command in old.bindings():
             await client.propose(command)
         loaded = await with_declared(

@@ -67,7 +67,8 @@ async def plan_return(client: Client, stack: str, project: Project) -> tuple[Vie
         node_id for node_id, seen in looks.items() if seen[directory].identity == here.identity
     ]
     stored = await survey(client, view.sorted_nodes(), (ItemKind.VOLUME,), 0)
-    if (way := way_out(view, stack, directory, folders, local, stored.items)) is None:
+    written = evolve(loaded.spec, name=stack)
+    if (way := way_out(view, written, directory, folders, local, stored.items)) is None:
         return view, None
     by_volume, followers = groups_by_volume(view), leaders_in(view)
     for name in way.moves:

@@ -17,7 +17,7 @@ from meshswarm.actions.checks.volume_groups import check_standby
 from meshswarm.actions.events import Tell, ignore, note, warn
 from meshswarm.actions.files import with_templates
 from meshswarm.actions.folders.comparing import Comparison, FolderEdits, compare_folders
-from meshswarm.actions.host_paths import bindings_from_compose, locate, with_bindings
+from meshswarm.actions.host_paths import locate, stopped_project, with_bindings
 from meshswarm.actions.images.engine_check import check_engines
 from meshswarm.actions.registries.deploying import resolved_stack
 from meshswarm.actions.stacks.changes import check_plan_base, removed_by, with_kept_replicas
@@ -28,6 +28,7 @@ from meshswarm.actions.standby.protection import protected
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Project
+from meshswarm.features.compose_projects.decide import with_kept_host_names
 from meshswarm.model.file import FileKind
 from meshswarm.model.image import familiar
 from meshswarm.model.resolve import Resolve
@@ -36,6 +37,7 @@ from meshswarm.model.volume import OnConflict
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import Command, PutStack
 from meshswarm.store.lookups.volumes import second_writers
+from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.view import Table, View
 
 
@@ -114,7 +116,7 @@ def checked_stack(view: View, loaded: Loaded, choices: Choices, tell: Tell) -> S
     """
     check_plan_base(view, loaded.spec.name, choices.plan_base)
     stack = with_kept_replicas(view, protected(view, loaded, tell))
-    stack = with_kept_variables(view, stack, tell)
+    stack = with_kept_host_names(view, with_kept_variables(view, stack, tell))
     before.check_stack(view, stack, tell)
     removed_by(view, stack, replace=choices.replace, left_out=loaded.left_out)
     return stack
@@ -135,7 +137,10 @@ async def prepare(
         check_by_hand(view, [PutStack(spec=stack)], tell)
     names = {spec.name for spec in stack.services}
     warn(tell, [text for name, text in second_writers(view) if name in names])
-    inherited = [] if choices.moves_in else await bindings_from_compose(client, view, stack, tell)
+    inherited: list[BindPaths] = []
+    if not choices.moves_in and (old := await stopped_project(client, view, stack, tell)):
+        inherited = [bind for bind in old.bindings() if bind.has_unnamed]
+        stack = old.with_host_names(stack) if not old.is_running else stack
     view = with_bindings(view, inherited)
     await check_folders(view, loaded, stack, tell, writers_stop=choices.moves_in)
     located = await locate(

@@ -202,7 +202,7 @@ def draft(
         revision=following.revision,
         node_id=node_id,
         network_task=main.id if main else None,
-        hostname=next_name(view, service.spec.name, slot, spec, serving),
+        hostname=next_name(view, service.spec, slot, spec, serving),
         desired=DesiredState.FETCHED if replaces else desired,
         attempt=following.attempt,
         not_before_ms=following.not_before_ms,

@@ -361,6 +361,7 @@ def _written(container: Json) -> dict[str, str]:
 def _old(found: Json) -> OldContainer:
     labels, policy = found["Config"]["Labels"], found["HostConfig"]["RestartPolicy"]
     number = labels.get(f"{COMPOSE}.container-number", "")
+    is_unused = found["State"].get("Status") in ("created", "configured")  # the latter in Podman
     return OldContainer(
         id=found["Id"],
         name=found["Name"].lstrip("/"),
@@ -370,4 +371,5 @@ def _old(found: Json) -> OldContainer:
         restart=(policy["Name"] or "no", policy["MaximumRetryCount"]),
         folder=labels.get(f"{COMPOSE}.project.working_dir", ""),
         written={at: "" if NAMELESS.fullmatch(x) else x for at, x in _written(found).items()},
+        hostname="" if is_unused else found["Config"].get("Hostname", ""),
     )

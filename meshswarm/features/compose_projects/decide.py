@@ -4,9 +4,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from graphlib import TopologicalSorter
 from itertools import filterfalse, groupby
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from meshswarm.control.scheduling.filters import suits
+from meshswarm.control.services.host_names import ENGINE_NAME, INHERITED, needs_name
 from meshswarm.control.volumes.host_volumes import data_for
 from meshswarm.errors import Conflict
 from meshswarm.features.compose_projects.messages import Handover, OldContainer, Sight
@@ -17,6 +18,7 @@ from meshswarm.model.host_data import PathLook, is_path, path_of
 from meshswarm.model.node import Availability, Node
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec
+from meshswarm.store.lookups.stack_revisions import revisions_of
 from meshswarm.store.lookups.volume_transfers import name_of
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.topics.volumes import BindPaths
@@ -67,8 +69,20 @@ class OldProject:
         def depth(container: OldContainer) -> int:
             return depths.get(f"{self.stack.name}_{container.service}", 0)
 
-        waves = groupby(sorted(self.sight.containers, key=depth), depth)
+        # A manager of release 0.6 refuses the field, and a handover does not need it.
+        containers = (evolve(container, hostname="") for container in self.sight.containers)
+        waves = groupby(sorted(containers, key=depth), depth)
         return Handover(project=self.stack.name, waves=tuple(tuple(some) for _, some in waves))
+
+    def with_host_names(self, stack: StackSpec) -> StackSpec:
+        """Return the stack whose slots begin with the host names of their containers."""
+        labels: dict[str, dict[str, str]] = {spec.name: {} for spec in stack.services}
+        for container, spec in self.pairs():
+            if needs_name(spec.task) and ENGINE_NAME.fullmatch(container.hostname):
+                key = self.node.id if spec.mode.is_global else container.number
+                labels[spec.name][f"{INHERITED}{key}"] = container.hostname
+        services = (evolve(x, labels={**x.labels, **labels[x.name]}) for x in stack.services)
+        return evolve(stack, services=tuple(services))
 
     def bindings(self) -> list[BindPaths]:
         """Return the commands that bind each slot to the data of its container."""
@@ -111,6 +125,23 @@ class OldProject:
             f"{listed([container.name for container in containers], most=10)}"
             + (f", and takes over {listed(sorted(data), most=10)}" if data else "")
         )
+
+
+def with_kept_host_names(view: View, stack: StackSpec) -> StackSpec:
+    """Return the stack with the host names that its slots have inherited, also after `down`.
+
+    A rollback may have restored the names of an earlier move, so its revision does not count.
+    """
+    revisions = (row for row in revisions_of(view, stack.name) if not row.restores)
+    last = {service.spec.name: service.spec for service in view.services_of(stack.name)}
+    last |= {spec.name: spec for row in revisions for spec in row.spec.services}
+
+    def kept(spec: ServiceSpec) -> ServiceSpec:
+        had = last.get(spec.name, spec).labels
+        names = {key: name for key, name in had.items() if key.startswith(INHERITED)}
+        return evolve(spec, labels={**names, **spec.labels})
+
+    return evolve(stack, services=tuple(map(kept, stack.services)))
 
 
 def old_project(view: View, stack: StackSpec, sights: Mapping[NodeId, Sight]) -> OldProject | None:

@@ -59,6 +59,8 @@ class OldContainer:
     """Whether the name of its image has gone to another image of a registry, as after a pull."""
     written: Mapping[str, str] = Factory(dict)
     """The volume or folder at each path to which it can write; "" for an unnamed volume."""
+    hostname: str = ""
+    """Empty if it has never started, and so has no data under its name."""
 
 
 @frozen(kw_only=True)

@@ -3,10 +3,12 @@
 import posixpath
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import groupby
 
 from attrs import evolve, frozen
 
 from meshswarm.control.colocation.groups import specs_in
+from meshswarm.control.services.host_names import name_in_slot
 from meshswarm.control.volumes.host_volumes import data_for, volumes_for, writes_data
 from meshswarm.errors import Conflict
 from meshswarm.features.compose_projects.messages import Departure, UnnamedSlot
@@ -15,10 +17,11 @@ from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
 from meshswarm.model.given_names import for_slot, given_names_of, renewal_of
 from meshswarm.model.host_data import is_path
+from meshswarm.model.image import repository_of
 from meshswarm.model.node import Node, NodeState
 from meshswarm.model.registry import images_needed
-from meshswarm.model.service import RuntimeKind, ServiceSpec
-from meshswarm.model.stack import specs_of
+from meshswarm.model.service import RuntimeKind, ServiceSpec, TaskSpec
+from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.volume import HeldVolumes, LostNode
 from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups.disks import can_mean, sources_of
@@ -36,6 +39,32 @@ COMMAND = "meshswarm down --to-compose"
 _OF_FOLDER = re.compile(r".+\.[0-9a-f]{8}")
 """The form of the names of the volumes that stand for folders of a project."""
 
+_LIKE_NUMBER = re.compile(r"[0-9][0-9be]*")
+"""The form of the host names that YAML may read as numbers."""
+
+_RABBITMQ_DATA = "/var/lib/rabbitmq"
+
+
+@frozen(kw_only=True)
+class LostName:
+    """The host name of a service with data, which the file does not give to Compose."""
+
+    service: str
+    """The service's name in the file."""
+    name: str
+    has_others: bool
+    """Whether further replicas have names of their own, which no file can keep."""
+    finds_data: bool
+    """Whether the service's program is known to keep its data under the name."""
+
+    def __str__(self) -> str:
+        subject = f"{self.service} gets a new host name under Compose"
+        way = f"add `hostname: {self.name}` to {self.service} in the file"
+        others = " (all replicas then have the first one's name)" if self.has_others else ""
+        if self.finds_data:
+            return f"{subject}, and RabbitMQ would start empty: {way}{others}"
+        return f"{subject}; if it keeps data under that name, first {way}{others}"
+
 
 @frozen(kw_only=True)
 class WayOut:
@@ -47,6 +76,7 @@ class WayOut:
     places: Mapping[str, NodeId]
     """The present node of each volume and path with data."""
     groups: tuple[VolumeGroup, ...]
+    lost_names: tuple[LostName, ...]
 
     @property
     def moves(self) -> list[str]:
@@ -71,6 +101,7 @@ class WayOut:
             yield f"stopped containers hand Compose the unnamed volumes of {listed(slots, most=10)}"
         for spec in (spec for spec in self.specs if spec.mode.is_global and sources_of(spec.task)):
             yield f"the volumes of {spec.name} on other nodes stay there"
+        yield from map(str, self.lost_names)
 
 
 def last_specs(view: View, stack: str) -> tuple[ServiceSpec, ...]:
@@ -84,7 +115,7 @@ def last_specs(view: View, stack: str) -> tuple[ServiceSpec, ...]:
 
 def way_out(
     view: View,
-    stack: str,
+    written: StackSpec,
     directory: str,
     folders: Mapping[str, str],
     local: Collection[NodeId],
@@ -92,11 +123,13 @@ def way_out(
 ) -> WayOut | None:
     """Return how the stack returns to Compose; None if the cluster has nothing of it any more.
 
-    `folders` has the absolute path for each volume that stands for a folder of the project, and
-    the nodes in `local` have the project's `directory`. `stored` has the nodes' volumes.
+    `written` is the stack as the file has it now. `folders` has the absolute path for each volume
+    that stands for a folder of the project, and the nodes in `local` have the project's
+    `directory`. `stored` has the nodes' volumes.
 
     :raises Conflict: if Compose would lack some data, or if a step is known to fail.
     """
+    stack = written.name
     specs, revisions = last_specs(view, stack), revisions_of(view, stack)
     node = _target(view, specs, local)
     slots = [(spec, _checked(spec, held, stored)) for spec, held in _slots(view, specs, node)]
@@ -122,10 +155,16 @@ def way_out(
     )
     groups = {by_volume[name].id: by_volume[name] for name in places if name in by_volume}
     found = WayOut(
-        node=node, departure=departure, specs=specs, places=places, groups=(*groups.values(),)
+        node=node,
+        departure=departure,
+        specs=specs,
+        places=places,
+        groups=(*groups.values(),),
+        lost_names=tuple(_lost_names(view, written, slots)),
     )
     causes = [*_unfit_cluster(view, found), *_unfit_volumes(view, found)]
     causes += _left_behind(view, node, slots, data)
+    causes += (str(lost) for lost in found.lost_names if lost.finds_data)
     if departure.folders and node.id not in local:
         causes.append(
             f"the app has written to {listed(sorted(departure.folders.values()), most=3)}: run the "
@@ -207,6 +246,38 @@ def _unnamed(spec: ServiceSpec, held: HeldVolumes, places: Collection[str]) -> U
         slot=0 if spec.mode.is_global else int(held.slot),
         renewal=renewal_of(spec.task),
     )
+
+
+def _lost_names(
+    view: View, written: StackSpec, slots: Sequence[tuple[ServiceSpec, HeldVolumes]]
+) -> Iterator[LostName]:
+    """Yield the host names of services with data that Compose's new containers would lack."""
+    in_file = {spec.name: spec.task.options.get("hostname") for spec in written.services}
+    with_data = (x for x in slots if x[1].unnamed_of or any(_data_of(view, *x)))
+    for service, pairs in groupby(with_data, lambda pair: pair[0].name):
+        (spec, held), *others = pairs
+        if service not in in_file or spec.mode.is_job:
+            continue
+        if in_file[service] and view.service_named(service) is None:
+            continue  # the tasks that could contradict the file are gone
+        own = spec.task.options.get("hostname")
+        if (name := own or name_in_slot(view, spec, held.slot)) and name != in_file[service]:
+            yield LostName(
+                service=service.removeprefix(f"{written.name}_"),
+                name=f'"{name}"' if _LIKE_NUMBER.fullmatch(name) else name,
+                has_others=bool(others) and not own,
+                finds_data=_is_rabbitmq(spec.task),
+            )
+
+
+def _is_rabbitmq(task: TaskSpec) -> bool:
+    """Return whether the task runs RabbitMQ, with a node name that follows from the host name."""
+    paths = (f"{mount.target}/" for mount in task.mounts)
+    has_path = any(path.startswith(f"{_RABBITMQ_DATA}/") for path in paths)
+    *owners, image = repository_of(task.image or "").split("/")
+    is_fixed = "@" in task.environment.get("RABBITMQ_NODENAME", "")
+    is_fixed |= any(owner.startswith("bitnami") for owner in owners)  # as `rabbit@localhost`
+    return (has_path or image == "rabbitmq") and not is_fixed
 
 
 def _unfit_cluster(view: View, way: WayOut) -> Iterator[str]:

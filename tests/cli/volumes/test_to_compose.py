@@ -1,18 +1,30 @@
 """`down --to-compose` refuses while the stack runs, and forgets the data only at its end."""
 
+import asyncio
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
 import pytest
 from attrs import evolve
 
+from meshswarm.agent.disk_space import DiskSpace
+from meshswarm.agent.settings import AgentSettings
 from meshswarm.errors import Unavailable
 from meshswarm.features.compose_projects.messages import (
     CHECK_DEPARTURE,
     DEPART,
+    HALT,
     NAME_IMAGES,
+    REMOVE,
     Departure,
+    OldContainer,
+    Sight,
 )
 from meshswarm.features.host_paths.agent import look_at
+from meshswarm.features.project_folders import messages as folder_messages
+from meshswarm.features.project_folders.agent.server import FolderServer
 from meshswarm.formats import codec
-from meshswarm.mesh.requests import Reply
+from meshswarm.mesh.requests import Chunk, Reply
 from meshswarm.model.host_data import LOOK_METHOD, Content, PathLook
 from meshswarm.store.lookups.volumes import places_of
 from tests.cli.volumes.standby_cluster import DB, PLAIN, STANDBY, Cluster
@@ -26,12 +38,34 @@ class Leaving(Cluster):
     def __init__(self, folder, capsys):
         super().__init__(folder, capsys)
         self.here, self.obstacles, self.calls, self.fails = "n1", [], [], False
+        self.volume, self.node_name = folder / "volume/_data", "n1"
+        space = DiskSpace(AgentSettings(), "idn1", folder, measure=lambda _: None)
+        self.server = FolderServer(self, space, folder / "uploads")
+
+    async def labels(self, name):
+        return {} if self.volume.exists() else None
+
+    async def check_plain(self, name):
+        assert name.startswith("t_own.")
+
+    async def place_of(self, name):
+        return self.volume
 
     async def reach(self, node_id):
         agent, name = await super().reach(node_id), node_id[2:]
-        usual = agent.call
+        usual, usual_stream = agent.call, agent.stream
 
-        async def call(method, body, *, timeout_s):
+        @asynccontextmanager
+        async def stream(method, body):
+            async with _halting() if method == HALT else usual_stream(method, body) as chunks:
+                yield chunks
+
+        async def call(method, body, payloads=(), *, timeout_s):
+            if method == folder_messages.LOOK:
+                return await self.server.look(SimpleNamespace(body=body, payloads=payloads))
+            if method == REMOVE:
+                self.sights.clear()
+                return Reply(None)
             if method == LOOK_METHOD:
                 here, nothing = look_at(self.folder), PathLook(content=Content.NOTHING)
                 return Reply(
@@ -48,15 +82,36 @@ class Leaving(Cluster):
             self.calls.append((method, name, "t" in self.view.stacks, grouped))
             return Reply([])
 
-        agent.call = call
+        agent.call, agent.stream = call, stream
         return agent
 
     def start(self, **services):
         assert 0 == self.deploy(**services), self.err
         self.settle()
 
+    def host_names(self):
+        return {task.slot: task.hostname for task in self.view.tasks.values() if task.is_healthy}
+
+    def run_compose(self, *names, is_running=True):
+        """Give n1 a container of `db` for each host name."""
+        old = OldContainer(id="", name="", service="db", is_running=is_running)
+        containers = (
+            evolve(old, id=str(x), name=f"t-db-{x}", number=x, hostname=name)
+            for x, name in enumerate(names, 1)
+        )
+        self.sights["n1"] = Sight(containers=tuple(containers))
+
     def held(self):
         return {name for row in self.view.held_volumes.values() for name in places_of(row)}
+
+
+@asynccontextmanager
+async def _halting():
+    async def chunks():
+        yield Chunk()
+        await asyncio.Event().wait()
+
+    yield chunks()
 
 
 @pytest.fixture
@@ -149,3 +204,65 @@ def test_a_plain_down_names_the_option_that_keeps_unnamed_data(cluster):
     assert (0, True) == (cluster.deploy("up -dV", db=db), option in cluster.err)
     cluster.settle()
     assert {"t_db_rows_1", "t_db_rows.v2_1", "t_db_rows.v3_1"} == cluster.held()
+
+
+FIRST, SECOND = "0123456789ab", "ba9876543210"
+
+
+@pytest.mark.parametrize("db", [PLAIN, DB], ids=["plain", "standby"])
+def test_replicas_that_move_in_keep_the_host_names_of_their_containers(cluster, db):
+    db += ", scale: 2"
+    cluster.run_compose(FIRST, SECOND)
+    assert 0 == cluster.deploy("up -dy", db=db), cluster.err
+    assert {1: FIRST, 2: SECOND} == cluster.host_names()
+    assert 0 == cluster.deploy("up -d", db=db), cluster.err
+    assert ["t_db", "unchanged"] == cluster.out.split()[2:]
+    assert 0 == cluster.run("down -p t"), cluster.err
+    cluster.start(db=db)
+    assert {1: FIRST, 2: SECOND} == cluster.host_names()
+
+
+def test_the_name_of_the_latest_move_wins_even_after_a_rollback(cluster):
+    for name in FIRST, SECOND:
+        assert 0 == cluster.run(f"{RETURN} --yes") or name == FIRST, cluster.err
+        cluster.run_compose(name)
+        assert 0 == cluster.deploy("up -dy", db=PLAIN), cluster.err
+        cluster.settle()
+        assert {1: name} == cluster.host_names()
+    assert 0 == cluster.run("rollback -p t --to 1"), cluster.err
+    assert 0 == cluster.run("down -p t"), cluster.err
+    cluster.run_compose("", is_running=False)  # it has never started
+    cluster.start(db=PLAIN)
+    assert {1: SECOND} == cluster.host_names()
+
+
+def test_a_deploy_takes_the_host_name_of_a_stopped_container(cluster):
+    cluster.run_compose(FIRST, is_running=False)
+    cluster.start(db=PLAIN)
+    assert {1: FIRST} == cluster.host_names()
+
+
+def test_the_plan_names_the_line_that_keeps_the_host_name_of_a_service_with_data(cluster):
+    cluster.start(db=PLAIN, web="image: 'web:1'", own=f"{PLAIN}, hostname: own")
+    (task,) = cluster.view.tasks_of(cluster.view.service_ids["t_db"])
+    assert INVALID == cluster.run(RETURN)
+    assert f"add `hostname: {task.hostname}` to db" in cluster.err
+    assert 1 == cluster.err.count("`hostname: ")
+
+
+@pytest.mark.parametrize(
+    "db",
+    [
+        "image: 'rabbitmq:4', volumes: ['data:/data']",
+        "image: mine, volumes: ['data:/var/lib/rabbitmq']",
+    ],
+)
+def test_rabbitmq_returns_only_with_its_host_name_in_the_file(cluster, db):
+    cluster.start(db=db)
+    line, file = f"hostname: {cluster.host_names()[1]}", cluster.folder / "compose.yml"
+    text = file.read_text()
+    for wrong in "", "hostname: other, ":
+        file.write_text(text.replace("image:", f"{wrong}image:"))
+        assert_refused(cluster, f"add `{line}` to db")
+    file.write_text(text.replace("image:", f"{line}, image:"))
+    assert (0, False) == (cluster.run(f"{RETURN} --yes"), "host name" in cluster.err)

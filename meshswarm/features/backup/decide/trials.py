@@ -94,7 +94,7 @@ def revision_at(view: View, name: str, at_ms: int) -> ServiceSpec | None:
 
 def named_trial(view: View, spec: ServiceSpec, slot: str, row: Restore) -> ServiceSpec:
     """Return the `trial_spec` with the slot's host name, by which a program may find its data."""
-    if name := name_in_slot(view, spec.name, slot.rpartition(".")[2], spec.task):
+    if name := name_in_slot(view, spec, slot.rpartition(".")[2]):
         spec = evolve(spec, task=evolve(spec.task, options={**spec.task.options, "hostname": name}))
     return trial_spec(spec, slot, row)
 
