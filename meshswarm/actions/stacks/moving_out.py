@@ -12,6 +12,7 @@ from pathlib import Path
 from attrs import evolve
 
 from meshswarm.actions.events import Accepted, Event, Tell, ignore, info, warning
+from meshswarm.actions.folders.comparing import MAX_NAMED, Comparison, compare_folders
 from meshswarm.actions.host_paths import looks_at
 from meshswarm.actions.stacks.folder_volumes import folder_volumes
 from meshswarm.actions.stacks.prefetch import fetch_on
@@ -21,6 +22,7 @@ from meshswarm.actions.standby.takeovers import check_move
 from meshswarm.actions.volumes.survey import survey
 from meshswarm.actions.volumes.transfers import move_volume
 from meshswarm.client import Client
+from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Project
 from meshswarm.control.standby.wanted import leaders_in
 from meshswarm.errors import MeshswarmError, WaitTimedOut
@@ -38,6 +40,7 @@ from meshswarm.formats import codec
 from meshswarm.formats.wording import listed, span
 from meshswarm.model.disk_use import ItemKind
 from meshswarm.model.stack import StackSpec
+from meshswarm.model.volume import OnConflict
 from meshswarm.model.volume_group import Change
 from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volumes import names_on
@@ -76,8 +79,27 @@ async def plan_return(client: Client, stack: str, project: Project) -> tuple[Vie
             plan_move(view, name, way.places[name], way.node)
         elif by_volume[name].id not in followers:
             check_move(view, by_volume[name], way.node, force=False)
+    if way.departure.folders:
+        await _refuse_unsent(client, view, loaded, way)
     await _check(client, way)
     return view, way
+
+
+async def _refuse_unsent(client: Client, view: View, loaded: Loaded, way: WayOut) -> None:
+    """Raise `Conflict` if the app's files would replace edits that no deploy has sent."""
+    stack = StackSpec(name=way.departure.project, services=way.specs)
+    # With `SEND`, the changes include the files that the app has changed too.
+    comparison = Comparison(
+        client=client, view=view, loaded=loaded, tell=ignore, choice=OnConflict.SEND
+    )
+    folders = await compare_folders(comparison, stack)
+    replaced = (edits for edits in folders if edits.volume in way.departure.folders)
+    if files := [edits.shown(change.path) for edits in replaced for change in edits.changes]:
+        cause = (
+            f"Compose would get the app's files without your edits of "
+            f"{listed(files, most=MAX_NAMED)}: send them with `meshswarm up -d` first"
+        )
+        raise refusal(stack.name, way.node.name, [cause])
 
 
 async def return_to_compose(client: Client, way: WayOut, wait_s: float, *, tell: Tell) -> None:

@@ -28,6 +28,7 @@ from meshswarm.mesh.requests import Chunk, Reply
 from meshswarm.model.host_data import LOOK_METHOD, Content, PathLook
 from meshswarm.store.lookups.volumes import places_of
 from tests.cli.volumes.standby_cluster import DB, PLAIN, STANDBY, Cluster
+from tests.support.edited_folders import write
 
 RETURN, USAGE, INVALID, CONFLICT = "down --to-compose -p t", 2, 3, 6
 
@@ -266,3 +267,15 @@ def test_rabbitmq_returns_only_with_its_host_name_in_the_file(cluster, db):
         assert_refused(cluster, f"add `{line}` to db")
     file.write_text(text.replace("image:", f"{line}, image:"))
     assert (0, False) == (cluster.run(f"{RETURN} --yes"), "host name" in cluster.err)
+
+
+def test_unsent_edits_of_a_folder_refuse_it(cluster):
+    files = {"app.ini": "1", "both": "1", "state": "1"}
+    write(cluster.folder / "own", files)
+    cluster.start(db="image: 'db:1', volumes: ['./own:/own']")
+    write(cluster.volume, files | {"both": "app", "state": "app", "log": "app"})
+    write(cluster.folder / "own", {"app.ini": "2", "both": "2", "unsent.ini": "2"})
+    assert_refused(cluster, "own/app.ini, own/both and own/unsent.ini")
+    assert "`meshswarm up -d` first" in cluster.err
+    write(cluster.folder / "own", files | {"unsent.ini": None})
+    assert 0 == cluster.run(f"{RETURN} --yes"), cluster.err
