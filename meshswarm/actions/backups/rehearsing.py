@@ -119,9 +119,7 @@ def foretell(
         group = _default_group(view, stack, changed, edited)
     except Conflict as error:
         return [note(f"the release will not be rehearsed: {error.message}")]
-    return (
-        [note(f"{said}, since it changes {listed(_migrations(stack, changed))}")] if group else []
-    )
+    return [note(f"{said}, since it runs {listed(_migrations(stack, changed))}")] if group else []
 
 
 def _changed(view: View, stack: StackSpec, files: Sequence[Content]) -> set[str]:
@@ -295,7 +293,7 @@ async def _by_default(client: Client, candidate: _Candidate, tell: Tell) -> None
     try:
         async with asyncio.timeout(LONGEST_S), asyncio.TaskGroup() as tasks:
             await _check_node(client, group, stack)
-            reason = f"this release changes {listed(_migrations(stack, changed))}"
+            reason = f"this release runs {listed(_migrations(stack, changed))}"
             tell(info(f"{reason}, so it is rehearsed first; --no-rehearse skips that"))
             watching = tasks.create_task(_watch_node(client, group), name="protect production")
             await _rehearse(client, candidate, partial(_softly, tell), group)

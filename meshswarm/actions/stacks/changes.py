@@ -7,6 +7,7 @@ from attrs import evolve
 
 from meshswarm.actions.checks.network_specs import fitted_stack
 from meshswarm.actions.checks.routes import with_entry
+from meshswarm.actions.events import Effects
 from meshswarm.actions.stacks.folder_volumes import with_kept_folders
 from meshswarm.actions.stacks.spec_changes import SpecChange, changes_of
 from meshswarm.compose.load import Loaded
@@ -203,3 +204,11 @@ def check_plan_base(view: View, stack: str, base: str | None) -> None:
 
 def _listed(names: set[str]) -> str:
     return ", ".join(sorted(names))
+
+
+def with_restarts(effects: Effects, recreated: Collection[str]) -> Effects:
+    """Return the effects of a deploy, with `restarted` for services that only get new tasks."""
+    return tuple(
+        (name, "restarted" if effect == "unchanged" and name in recreated else effect)
+        for name, effect in effects
+    )

@@ -39,6 +39,7 @@ from meshswarm.actions.stacks.changes import (
     removed_by,
     replica_changes,
     secret_changes,
+    with_restarts,
 )
 from meshswarm.actions.stacks.contents import put_files
 from meshswarm.actions.stacks.folder import check_project, note_project
@@ -211,7 +212,7 @@ async def submit(
     await _foresee(client, before, spec, choices, tell)
     async with edits_sent(client, loaded, edits, tell):
         tell(Proposing())
-        effects = (await client.propose(put)).effects
+        effects = with_restarts((await client.propose(put)).effects, put.recreated)
     with change_accepted():
         for scaling in _woken(before, part):
             await client.propose(scaling)

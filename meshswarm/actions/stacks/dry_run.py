@@ -16,6 +16,7 @@ from meshswarm.actions.stacks.changes import (
     renews_certificate,
     renews_job_secret,
     spec_changes,
+    with_restarts,
 )
 from meshswarm.actions.stacks.contents import sealed_again, trial_commands
 from meshswarm.actions.stacks.folder import check_project
@@ -335,7 +336,7 @@ async def dry_run(
         applied = apply_command(evolve(after, index=Index(after.index + 1)), command)
         if applied.outcome.error is not None:
             return Planned(refused=applied.outcome.error)
-        after, effects = applied.view, applied.outcome.effects
+        after, effects = applied.view, with_restarts(applied.outcome.effects, choices.recreated)
     built = {familiar(name) for build in loaded.builds for name in build.recipe.names}
     pulled = [x for x in changed_specs(view, stack) if familiar(x.task.image or "") not in built]
     await refuse_missing_images(client, view, [] if choices.resolve is Resolve.NEVER else pulled)

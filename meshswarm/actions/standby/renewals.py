@@ -136,24 +136,28 @@ def volumes_with_data(view: View, spec: ServiceSpec) -> list[str]:
 def way_to_reuse(volumes: Iterable[str]) -> str:
     """Return the end of a sentence with the command that returns to these volumes."""
     options = " ".join(f"--reuse-volume {name}" for name in volumes)
-    return f"to go on with the old data: meshswarm up -d {options}"
+    return f"to use the old data instead: meshswarm up -d {options}"
 
 
 def unnamed_left(view: View, spec: ServiceSpec) -> Iterator[str]:
     """Yield a sentence if the spec leaves data in unnamed volumes that the service had last."""
     present, mounted = view.service_named(spec.name), given_names_of(spec)
     if present is None:
-        left = _left_by_removal(view, spec)
+        left, back = _left_by_removal(view, spec), []
     else:
         others = (
             x for x in present.spec.task.mounts if mounted.get(x.target, x.source) != x.source
         )
         task = evolve(present.spec.task, mounts=tuple(others))
         left = volumes_with_data(view, evolve(present.spec, task=task))
+        had = volumes_with_data(view, present.spec)
+        back = [name for name in volumes_with_data(view, spec) if name not in had]
     rows = [held for held in view.held_volumes.values() if held.service == spec.name]
-    if left and not any(held.unnamed_of == OF_COMPOSE for held in rows):
+    if left and back:
+        yield f"{spec.name} returns to the data in {listed(back)} in place of {listed(left)}"
+    elif left and not any(held.unnamed_of == OF_COMPOSE for held in rows):
         yield (
-            f"{spec.name} gets other unnamed volumes, and leaves its data in {listed(left)}; "
+            f"{spec.name} starts with new unnamed volumes. Its old data stays in {listed(left)}; "
             f"{way_to_reuse(left)}"
         )
     elif (
@@ -162,7 +166,7 @@ def unnamed_left(view: View, spec: ServiceSpec) -> Iterator[str]:
         and renewal_of(present.spec.task) != renewal_of(spec.task)
     ):
         yield (
-            f"{spec.name} gets other unnamed volumes, and `volume ls` lists the old ones; to "
+            f"{spec.name} changes its unnamed volumes. `volume ls` lists the old ones; to "
             f"return to them: meshswarm rollback -p {spec.stack}"
         )
 

@@ -76,7 +76,7 @@ def shop(cluster, monkeypatch):
 
 def test_a_changed_migration_is_rehearsed_on_a_clone_as_the_plan_says(shop):
     assert 0 == shop.release(2, "plan")
-    assert "will be rehearsed on a copy of the data first, since it changes t_migrate" in shop.said
+    assert "will be rehearsed on a copy of the data first, since it runs t_migrate" in shop.said
     shop.outcomes = [ran()]
     assert 0 == shop.release(2), shop.said
     ((images, group),) = shop.runs

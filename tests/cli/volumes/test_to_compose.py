@@ -200,7 +200,13 @@ def test_a_plain_down_names_the_option_that_keeps_unnamed_data(cluster):
     assert (0, True) == (cluster.deploy("up -d", db=db, web=web), option in cluster.err)
     assert USAGE == cluster.deploy("up -d web --reuse-volume t_db_rows_1", db=db, web=web)
     cluster.started.clear()
-    assert 0 == cluster.deploy("up -d --reuse-volume t_db_rows_1", db=db, web=web), cluster.err
+    reuse = "up -d --reuse-volume t_db_rows_1"
+    assert 0 == cluster.deploy(f"{reuse} --dry-run", db=db, web=web), cluster.err
+    assert ("restarted" in cluster.out, "unchanged" in cluster.out) == (True, False)
+    assert 0 == cluster.deploy(reuse, db=db, web=web), cluster.err
+    assert ["t_db", "updated", "t_web", "restarted"] == cluster.out.split()[2:]
+    assert "t_db returns to the data in t_db_rows_1" in cluster.err
+    assert "--reuse-volume" not in cluster.err
     assert {"t_db", "t_web"} == {service for service, _, _ in cluster.started}
     assert (0, True) == (cluster.deploy("up -dV", db=db), option in cluster.err)
     cluster.settle()
