@@ -42,6 +42,7 @@ from meshswarm.model.disk_use import ItemKind
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import OnConflict
 from meshswarm.model.volume_group import Change
+from meshswarm.reports.explain.group_words import short_title
 from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volumes import names_on
 from meshswarm.store.topics.volume_groups import ShapeVolumeGroup
@@ -104,11 +105,11 @@ async def _refuse_unsent(client: Client, view: View, loaded: Loaded, way: WayOut
 
 async def return_to_compose(client: Client, way: WayOut, wait_s: float, *, tell: Tell) -> None:
     """Carry out the plan. After an error or an interruption, a new plan has the remaining work."""
-    stack, node, done = way.departure.project, way.node, list[tuple[str, str]]()
+    stack, node, done = way.departure.project, way.node, dict[str, str]()
 
     def gather(event: Event) -> None:
         if isinstance(event, Accepted):
-            done.extend(event.effects)
+            done.update(pair for pair in event.effects if pair[1] != "unchanged")
         else:
             tell(event)
 
@@ -125,13 +126,13 @@ async def return_to_compose(client: Client, way: WayOut, wait_s: float, *, tell:
         for folder in codec.structure(await _call(client, way, DEPART, COPY_S), list[str]):
             tell(info(f"the old files are retained in {folder}"))
         await _forget(client, way)
-        done += ((name, "given to Compose") for name in sorted(way.places))
+        done.update(dict.fromkeys(sorted(way.places), "given to Compose"))
     except MeshswarmError as error:
         again = f"no data is lost; to finish before you start Compose, repeat `{COMMAND}`"
         error.hint = "; ".join(filter(None, (error.hint, again)))
         raise
     finally:
-        tell(Accepted(tuple(done)))
+        tell(Accepted(tuple(done.items())))
 
 
 async def _call(client: Client, way: WayOut, method: str, timeout_s: float) -> object:
@@ -149,7 +150,7 @@ async def _release(client: Client, way: WayOut, wait_s: float, tell: Tell) -> No
     by_volume, said = groups_by_volume(await client.read(Table.VOLUME_SETS)), ""
     rows = {by_volume[name].id: by_volume[name] for name in way.places if name in by_volume}
     for row in (row for row in rows.values() if row.names):
-        tell(info(f"copying {row.title} out of the volume pool"))
+        tell(info(f"copying {short_title(row)} out of the volume pool"))
         # The cluster refuses this if another node has taken the group over meanwhile.
         shape = ShapeVolumeGroup(id=row.id, node_id=way.node.id, policy=row.policy, services=())
         changes = dict.fromkeys(row.names, Change.RELEASE)

@@ -46,6 +46,7 @@ from meshswarm.reports.explain.group_words import (
     is_deputised,
     lack_of,
     return_in_words,
+    short_title,
     writes_in_words,
 )
 from meshswarm.reports.explain.group_words import switched as switch_in_words
@@ -103,7 +104,7 @@ async def follow(
                 if not (now := step(view, find_volume_group(view, row.id))):
                     return view
                 if now != said:
-                    tell(info(f"{row.title}: {(said := now)}"))
+                    tell(info(f"{short_title(row)}: {(said := now)}"))
     except TimeoutError:
         late = f"{row.title} is not done after {seconds(wait_s or 0)}{said and f': {said}'}"
         raise WaitTimedOut(late, hint="the cluster continues: meshswarm volume ls") from None

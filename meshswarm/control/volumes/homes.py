@@ -240,7 +240,9 @@ def _with_transfer(view: View, home: Home) -> Home:
         if volume_group is not None and volume_group.primary in nodes:
             waits_for = JOINING if is_being_joined(view, volume_group) else home.transfer
             waits_for = (
-                f"the takeover of {volume_group.title}" if volume_group.takeover else waits_for
+                f"the takeover of {volume_group.main_volume}"
+                if volume_group.takeover
+                else waits_for
             )
             home = evolve(home, is_firm=True, transfer=waits_for)
         for node_id in sorted(nodes):

@@ -86,8 +86,10 @@ class WayOut:
     def lines(self, view: View) -> Iterator[str]:
         """Yield the steps for the user."""
         departure = self.departure
-        for name in self.moves:
-            yield f"{name} moves from {name_of(view, self.places[name])} to {self.node.name}"
+        for source in dict.fromkeys(self.places[name] for name in self.moves):
+            names = [name for name in self.moves if self.places[name] == source]
+            subject = f"{listed(names, most=10)} {'move' if names[1:] else 'moves'}"
+            yield f"{subject} from {name_of(view, source)} to {self.node.name}"
         if images := sorted({needed.image for needed in departure.images}):
             yield f"{listed(images, most=10)} will mean the stack's images on {self.node.name}"
         for row in self.groups:

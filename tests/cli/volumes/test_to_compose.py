@@ -1,6 +1,7 @@
 """`down --to-compose` refuses while the stack runs, and forgets the data only at its end."""
 
 import asyncio
+import re
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
@@ -126,7 +127,7 @@ def test_the_data_is_gathered_released_and_forgotten(cluster):
     cluster.start(db=f"image: 'db:1', volumes: ['data:/data', /rows, './own:/own'], {STANDBY}")
     cluster.here = "n2"
     assert (INVALID, True) == (cluster.run(RETURN), "t" in cluster.view.stacks)
-    assert "t_data moves from n1 to n2" in cluster.err
+    assert re.search("t_data, t_db_rows_1 and t_own.{9} move from n1 to n2", cluster.err)
     assert 0 == cluster.run(f"{RETURN} --yes"), cluster.err
     assert [(NAME_IMAGES, "n2", True, True), (DEPART, "n2", False, False)] == cluster.calls
     departure = cluster.departure
@@ -285,3 +286,13 @@ def test_unsent_edits_of_a_folder_refuse_it(cluster):
     assert "`meshswarm up -d` first" in cluster.err
     write(cluster.folder / "own", files | {"unsent.ini": None})
     assert 0 == cluster.run(f"{RETURN} --yes"), cluster.err
+
+
+def test_the_output_has_one_row_for_each_name_and_lists_a_group_once(cluster):
+    cluster.start(db=f"image: 'db:1', volumes: ['data:/data', 'more:/more', /a, /b], {STANDBY}")
+    cluster.here = "n2"
+    assert 0 == cluster.run(f"{RETURN} --yes"), cluster.err
+    rows = sorted(" ".join(line.split()) for line in cluster.out.splitlines()[1:])
+    given = [f"t_{name} given to Compose" for name in ("data", "db_a_1", "db_b_1", "more")]
+    assert sorted(["t_db removed", *given]) == rows
+    assert (1, 1) == (cluster.err.count(" from n1 to n2"), cluster.err.count("(with t_"))

@@ -205,7 +205,7 @@ class GroupKeeper:
         primaries = self._parts[row.copying].primaries
         if row.is_ready and primaries.prepared.get(group_id) == row.revision:
             return ""
-        return f"it waits until {row.title} is set up{row.obstacle and f': {row.obstacle}'}"
+        return f"it waits until {row.main_volume} is set up{row.obstacle and f': {row.obstacle}'}"
 
     def alone_ms(self, group_id: str) -> int | None:
         """Return how long ago the volume group's standbys last promised; None if they never did.
