@@ -19,7 +19,7 @@ SECTIONS = (
         keys_of(ClusterVolumes.row),
         {
             **_PLACE,
-            "name": "The slot: `SERVICE.SLOT`; the volume's name if it binds no slot",
+            "name": "The slot: `SERVICE.SLOT`; the volume's name if it has no slot, or was renewed",
             "service": "The slot's service; empty without a slot",
             "volumes": "Names of its volumes on the node; `unnamed` for those without a name",
             "service_exists": "Whether the service still exists",

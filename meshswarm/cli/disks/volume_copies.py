@@ -1,6 +1,6 @@
 """Join what the store knows of volumes with what the nodes' engines have. Pure."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import cast
 
@@ -11,6 +11,7 @@ from meshswarm.cli.terminal.output import Column, Listing, Row
 from meshswarm.control.colocation.groups import specs_in
 from meshswarm.ids import NodeId
 from meshswarm.model.disk_use import Item
+from meshswarm.model.given_names import for_slot, given_names_of, is_given_name
 from meshswarm.model.host_data import data_paths, is_path, path_of
 from meshswarm.model.node import UNHEALTHY, UNHEALTHY_EVENT
 from meshswarm.model.task import Task
@@ -101,15 +102,12 @@ class ClusterVolumes:
 
     def listing(self) -> Listing:
         """List the slots that volumes bind to nodes, then the volumes that bind no slot."""
-        view, rows = self._view, []
+        view, rows = self._view, list[Row]()
         for held in sorted(view.held_volumes.values(), key=_order):
             nodes = filter(None, (held.node_id, *sorted(set(held.elsewhere.values()))))
             names = {node_id: sorted(names_on(held, node_id)) for node_id in nodes}
-            rows += [
-                self.row(held, *pair)
-                for pair in names.items()
-                if not self._is_superseded(held, *pair)
-            ]
+            for pair in (pair for pair in names.items() if not self._is_superseded(held, *pair)):
+                rows += self._rows_of(held, *pair)
         loose = self._sorted(copy for copy in self._copies.values() if not copy.slots)
         rows += [self.row(None, copy.node_id, [copy.name]) for copy in loose]
         return Listing(
@@ -129,6 +127,27 @@ class ClusterVolumes:
             ),
             rows=rows,
         )
+
+    def _rows_of(self, held: HeldVolumes, node_id: NodeId, names: list[str]) -> Iterator[Row]:
+        """Yield the slot's row, and one for each unnamed volume that a renewal has replaced."""
+        service = self._view.service_named(held.service)
+        given = given_names_of(service.spec) if service else {}
+        retained = [
+            name
+            for name in names
+            for path, present in given.items()
+            if is_given_name(name, held.service, path, held.slot)
+            if name != for_slot(present, held.slot)
+        ]
+        own = [name for name in names if name not in retained]
+        if own or not retained or (held.unnamed_of and held.node_id == node_id):
+            yield self.row(held, node_id, own)
+        for name in retained:
+            yield {
+                **self.row(None, node_id, [name]),
+                "service": held.service,
+                "service_exists": True,
+            }
 
     def _is_superseded(self, held: HeldVolumes, node_id: NodeId, names: list[str]) -> bool:
         """Return whether the slot's service is gone, and present ones have all these volumes."""

@@ -296,3 +296,15 @@ def test_the_output_has_one_row_for_each_name_and_lists_a_group_once(cluster):
     given = [f"t_{name} given to Compose" for name in ("data", "db_a_1", "db_b_1", "more")]
     assert sorted(["t_db removed", *given]) == rows
     assert (1, 1) == (cluster.err.count(" from n1 to n2"), cluster.err.count("(with t_"))
+
+
+def test_a_retained_unnamed_volume_has_a_row_of_its_own(cluster):
+    db = f"image: 'db:1', volumes: ['data:/data', /rows], {STANDBY}"
+    cluster.start(db=db)
+    assert 0 == cluster.deploy("up -dV", db=db), cluster.err
+    cluster.settle()
+    rows = [(x["name"], x["service"], x["volumes"], x["use"]) for x in cluster.rows("volume ls")]
+    assert [
+        ("t_db.1", "t_db", ["t_data", "t_db_rows.v2_1"], "used"),
+        ("t_db_rows_1", "t_db", ["t_db_rows_1"], "needed"),
+    ] == rows
