@@ -16,6 +16,9 @@ to no stack."""
 CHALLENGE_PORT = 4754
 """The port on which an agent answers the challenges that the entry's container passes on."""
 
+DASHBOARD_PORT = 4756
+"""The port on which an agent takes the entry's requests for the dashboard."""
+
 SEALED_ACCOUNT, SEALED_CERTIFICATE = "entry/account", "entry/certificate/"
 """The name to which the account's sealed key is bound; the prefix of those of certificates."""
 
@@ -118,10 +121,18 @@ class EntrySettings:
     """The path of a program on the managers that leads clients to a node, instead of keepalived."""
     dns: DnsSettings | None = None
     """The DNS provider. Only `ConfigureDns` changes it, so that older clients cannot drop it."""
+    dashboard: str = ""
+    """The host name of the dashboard; empty if it has none. Only `PublishDashboard` changes it."""
 
     def __attrs_post_init__(self) -> None:
         if self.address and self.address != floating_address(self.address):
             raise ValueError(f"{self.address} must be written {floating_address(self.address)}")
+
+    @property
+    def dashboard_url(self) -> str:
+        """The origin at which the entry serves the dashboard; empty if it does not."""
+        port = "" if self.https_port == 443 else f":{self.https_port}"
+        return f"https://{self.dashboard}{port}" if self.dashboard else ""
 
     def provider_for(self, name: str) -> DnsSettings | None:
         """Return the DNS provider if it answers this name's challenges. A program comes first."""

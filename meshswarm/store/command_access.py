@@ -9,7 +9,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from attrs import evolve, frozen
 
-from meshswarm.entry.services import served_labels, shared_ports, tls_secrets, trespasses
+from meshswarm.entry.rules import wildcard_over
+from meshswarm.entry.services import hosts_of, served_labels, shared_ports, tls_secrets, trespasses
 from meshswarm.errors import Denied
 from meshswarm.ids import JobId, NodeId, ServiceId
 from meshswarm.model.access import Access, AccessRole, Need, check_role
@@ -27,6 +28,7 @@ from meshswarm.store.guards.powers import check_powers, needs_grants, powers_in
 from meshswarm.store.guards.restores import check_restore, stack_of_trial, used_by_restore
 from meshswarm.store.guards.specs import SpecGuard, stacks_in_manifest, stacks_in_mounts
 from meshswarm.store.handlers.files import services_using
+from meshswarm.store.handlers.passkeys import dashboard_host
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.backups import spec_named
 from meshswarm.store.lookups.owners import NETWORK, STACK_LABEL, VOLUME, Owners, uses_of
@@ -179,7 +181,12 @@ def _check_hosts(spec: ServiceSpec, client: str, access: Access, owners: Owners)
     if present is not None and served_labels(present.spec) == served_labels(spec):
         return
     others = (service for service in owners.specs if owners.of_spec(service) not in access.stacks)
-    if why := next(trespasses(spec, others), ""):
+    why = next(trespasses(spec, others), "")
+    if (host := dashboard_host(view)) and {host, wildcard_over(host)} & hosts_of(
+        served_labels(spec)
+    ):
+        why = f"host {host} belongs to the dashboard"
+    if why:
         raise Denied(
             f"{why}, and {client} may only change {', '.join(access.stacks)}",
             hint="name a host of your own, or let an admin of the cluster deploy these labels",

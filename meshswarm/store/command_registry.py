@@ -31,6 +31,7 @@ from meshswarm.store.handlers import (
     members,
     networks,
     nodes,
+    passkeys,
     placements,
     pools,
     rollouts,
@@ -205,6 +206,10 @@ REGISTRY: Mapping[type, Row] = {
     credential_commands.EndCredentials: Row(
         credentials.end_credentials, "end credentials of {member_id}"
     ),
+    credential_commands.RegisterPasskey: Row(
+        passkeys.register_passkey, "register a passkey with invitation {invitation_id}"
+    ),
+    credential_commands.UsePasskey: Row(passkeys.use_passkey, "log in with passkey {passkey_id}"),
     LockCluster: Row(cluster.lock_cluster, "lock the cluster with key {key_id}"),
     UnlockCluster: Row(cluster.unlock_cluster, "unlock the cluster"),
     credential_commands.PutRegistryLogin: Row(
@@ -215,6 +220,7 @@ REGISTRY: Mapping[type, Row] = {
     ),
     entry_commands.ConfigureEntry: Row(entry.configure_entry, "configure the HTTP entry"),
     entry_commands.ConfigureDns: Row(entry.configure_dns, "configure the DNS provider"),
+    entry_commands.PublishDashboard: Row(passkeys.publish_dashboard, "set the dashboard's address"),
     entry_commands.RenewCertificate: Row(entry.renew_certificate, "renew certificate {name}"),
     docker_commands.PostService: Row(
         images.with_names(docker_objects.post_service),

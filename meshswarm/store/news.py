@@ -9,6 +9,8 @@ from attrs import Factory, evolve, frozen
 
 from meshswarm.errors import Unavailable
 from meshswarm.model.access import Access
+from meshswarm.model.credential import Credential, CredentialKind, Passkey
+from meshswarm.model.entry import EntrySettings
 from meshswarm.model.git import SourceSpec
 from meshswarm.model.network import Wire
 from meshswarm.model.rollout import Rollout
@@ -38,6 +40,8 @@ from meshswarm.store.commands import (
     ReportTasks,
 )
 from meshswarm.store.topics.backups import ForgetArchive, RecordArchive
+from meshswarm.store.topics.credentials import RegisterPasskey, UsePasskey
+from meshswarm.store.topics.entry import PublishDashboard
 from meshswarm.store.topics.jobs import RemoveJob
 from meshswarm.store.topics.volume_groups import (
     ConvertVolumeGroup,
@@ -121,6 +125,13 @@ NEWS |= News(
         SwitchPrimary: frozenset({"notes_stranded"}),
         VolumeGroup: frozenset({"notes_stranded", "stranded"}),
     }
+)
+
+# The dashboard's public address, and its passkeys.
+NEWS |= News(
+    classes=frozenset({Passkey, PublishDashboard, RegisterPasskey, UsePasskey}),
+    attributes={Credential: frozenset({"passkey"}), EntrySettings: frozenset({"dashboard"})},
+    members={CredentialKind: frozenset({"INVITATION", "PASSKEY"})},
 )
 
 # Mirrored volume groups.

@@ -6,6 +6,7 @@ from meshswarm.errors import Conflict, Denied, Invalid, NotFound
 from meshswarm.ids import NodeId
 from meshswarm.model.credential import (
     DIGEST_BYTES,
+    INVITATION_MS,
     LINK_MS,
     LINKS,
     SESSION_MS,
@@ -32,7 +33,7 @@ from meshswarm.store.view import Table, View
 
 
 MAX_OF_A_KIND = 100
-"""How many tokens, certificates, links or sessions one client can have."""
+"""How many credentials of one kind a client can have."""
 
 MAX_CREDENTIALS = 5_000
 
@@ -42,7 +43,11 @@ LIFETIMES_MS = {
     CredentialKind.LINK: LINK_MS,
     CredentialKind.STANDING_LINK: STANDING_LINK_MS,
     CredentialKind.SESSION: SESSION_MS,
+    CredentialKind.INVITATION: INVITATION_MS,
 }
+
+_SINGLE = (CredentialKind.STANDING_LINK, CredentialKind.INVITATION)
+"""The kinds of which a new credential replaces the client's former one."""
 
 
 def put_credential(transaction: Transaction, command: PutCredential, link_id: str = "") -> Effects:
@@ -71,9 +76,9 @@ def put_credential(transaction: Transaction, command: PutCredential, link_id: st
         row.id
         for row in view.credentials.values()
         if holder_of(view, row, view.clock_ms) is None
-        or (row.kind is kind is CredentialKind.STANDING_LINK and row.member_id == client.id)
+        or (row.kind is kind and kind in _SINGLE and row.member_id == client.id)
     }
-    _check_limits([row for row in view.credentials.values() if row.id not in useless], kind, client)
+    check_limits([row for row in view.credentials.values() if row.id not in useless], kind, client)
     for row_id in sorted(useless):
         transaction.drop_row(Table.CREDENTIALS, row_id)
     transaction.put_row(Table.CREDENTIALS, new.id, new)
@@ -125,7 +130,8 @@ def _client(view: View, member_id: NodeId) -> Member:
     return member
 
 
-def _check_limits(kept: list[Credential], kind: CredentialKind, client: Member) -> None:
+def check_limits(kept: list[Credential], kind: CredentialKind, client: Member) -> None:
+    """Raise `Conflict` if the client can have no further credential of this kind beside `kept`."""
     if sum(row.kind is kind and row.member_id == client.id for row in kept) >= MAX_OF_A_KIND:
         which = "" if kind in LIFETIMES_MS else " ID"
         raise Conflict(

@@ -23,9 +23,10 @@ MAX_CERTIFICATES = 1_000
 
 
 def configure_entry(transaction: Transaction, command: ConfigureEntry) -> Effects:
-    """Write the entry's settings, except its DNS provider."""
+    """Write the entry's settings, except its DNS provider and the dashboard's host."""
     row = transaction.view.http_entries.get(ENTRY)
-    return _configure(transaction, evolve(command.settings, dns=row.settings.dns if row else None))
+    kept = row.settings if row else EntrySettings()
+    return _configure(transaction, evolve(command.settings, dns=kept.dns, dashboard=kept.dashboard))
 
 
 def configure_dns(transaction: Transaction, command: ConfigureDns) -> Effects:

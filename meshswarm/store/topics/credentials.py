@@ -6,7 +6,7 @@ The commands about credentials contain digests, never secrets.
 from attrs import field, frozen
 
 from meshswarm.ids import NodeId
-from meshswarm.model.credential import CredentialKind
+from meshswarm.model.credential import CredentialKind, Passkey
 from meshswarm.model.registry import RegistryLogin
 
 
@@ -37,7 +37,29 @@ class EndCredentials:
     ids: tuple[str, ...] = ()
 
 
-CredentialCommand = PutCredential | StartSession | EndCredentials
+@frozen(kw_only=True)
+class RegisterPasskey:
+    """Exchange an invitation for a passkey and a session. The manager has checked the proofs."""
+
+    invitation_id: str
+    digest: bytes = field(repr=False)
+    passkey: Passkey
+    session_digest: bytes = field(repr=False)
+
+
+@frozen(kw_only=True)
+class UsePasskey:
+    """Start a session with a passkey. The manager has checked its signature of the challenge."""
+
+    passkey_id: str
+    challenge: str
+    expires_at_ms: int
+    """When the challenge expires."""
+    sign_count: int
+    session_digest: bytes = field(repr=False)
+
+
+CredentialCommand = PutCredential | StartSession | EndCredentials | RegisterPasskey | UsePasskey
 
 
 @frozen(kw_only=True)

@@ -28,6 +28,13 @@ class ConfigureDns:
 
 
 @frozen(kw_only=True)
+class PublishDashboard:
+    """Set the dashboard's host name, or remove it. That ends the logins at the former one."""
+
+    host: str
+
+
+@frozen(kw_only=True)
 class PutDnsReport:
     """Record a look at the DNS provider, if the cluster still has the settings `dns`."""
 
@@ -74,6 +81,7 @@ class PutAddressMove:
 EntryCommand = (
     ConfigureEntry
     | ConfigureDns
+    | PublishDashboard
     | PutDnsReport
     | RenewCertificate
     | PutAcmeAccount
