@@ -31,6 +31,8 @@ class Way(Enum):
     """TCP without TLS, on loopback."""
     TLS = "tls"
     TUNNEL = "tunnel"
+    ENTRY = "entry"
+    """From the internet, through the entry and its node's tunnel."""
 
 
 @frozen

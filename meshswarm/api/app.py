@@ -14,6 +14,7 @@ from meshswarm.api.docker import routes as docker
 from meshswarm.api.exchange import backend_of, refusal
 from meshswarm.api.git_hooks import GitHooks
 from meshswarm.api.metrics import routes as metrics
+from meshswarm.api.public import passkeys
 from meshswarm.errors import MeshswarmError, Unavailable
 
 
@@ -28,10 +29,25 @@ def make_app(backend: Backend) -> Starlette:
             *dashboard.ROUTES,
             *docker.ROUTES,
         ],
-        exception_handlers={MeshswarmError: _refused, HTTPException: _unrouted, Exception: _failed},
+        exception_handlers=_HANDLERS,
     )
     app.state.backend = backend
     app.state.dashboard = Dashboard(backend)
+    return app
+
+
+def make_public_app(private: Starlette) -> Starlette:
+    """Return the application for the entry's requests. It has the dashboard and nothing else."""
+    app = Starlette(
+        routes=[
+            Route("/", login.go_home),
+            Route("/ui/logout", login.log_out, methods=["POST"]),
+            *passkeys.ROUTES,
+            *dashboard.ROUTES,
+        ],
+        exception_handlers=_HANDLERS,
+    )
+    app.state = private.state
     return app
 
 
@@ -49,6 +65,9 @@ async def _unrouted(request: Request, error: Exception) -> Response:
 async def _failed(request: Request, error: Exception) -> Response:
     """Answer after a bug. The server logs its stack."""
     return refusal(MeshswarmError("the request failed", hint="the manager's log has the details"))
+
+
+_HANDLERS = {MeshswarmError: _refused, HTTPException: _unrouted, Exception: _failed}
 
 
 async def healthz(request: Request) -> Response:

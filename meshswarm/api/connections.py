@@ -20,15 +20,16 @@ from uvicorn.server import ServerState
 
 from meshswarm.api import sockets
 from meshswarm.api.access import Way
-from meshswarm.api.app import make_app
+from meshswarm.api.app import make_app, make_public_app
 from meshswarm.api.backend import Backend
 from meshswarm.api.credentials import Credentials
 from meshswarm.api.gate import Gate
+from meshswarm.api.public.gate import PublicGate
 from meshswarm.api.sockets import refuse
 from meshswarm.api.tls import Tls
 from meshswarm.errors import MeshswarmError
 from meshswarm.ids import NodeId
-from meshswarm.mesh.peers import Peer
+from meshswarm.mesh.peers import Peer, PeerRole
 from meshswarm.model.network import is_loopback
 
 log = logging.getLogger("meshswarm.api")
@@ -183,6 +184,20 @@ class Connection(H11Protocol):
         self.transport.close()
 
 
+def _config_of(gate: Gate) -> uvicorn.Config:
+    return uvicorn.Config(
+        gate,
+        http=H11Protocol,
+        interface="asgi3",
+        ws="none",
+        lifespan="off",
+        log_config=None,
+        access_log=False,
+        proxy_headers=False,
+        timeout_keep_alive=IDLE_S,
+    )
+
+
 class Connections:
     """All HTTP connections of one manager."""
 
@@ -192,17 +207,9 @@ class Connections:
         self._tls = Tls(backend)
         self._credentials = Credentials(backend)
         self._app = make_app(backend)
-        self._config = uvicorn.Config(
-            Gate(self._app, backend, self._credentials),
-            http=H11Protocol,
-            interface="asgi3",
-            ws="none",
-            lifespan="off",
-            log_config=None,
-            access_log=False,
-            proxy_headers=False,
-            timeout_keep_alive=IDLE_S,
-        )
+        self._config = _config_of(Gate(self._app, backend, self._credentials))
+        public = make_public_app(self._app)
+        self._public_config = _config_of(PublicGate(public, backend, self._credentials))
 
     async def run(self) -> None:
         """Watch the callers' rights and draw pages until cancelled. Then end all connections."""
@@ -231,8 +238,12 @@ class Connections:
             await TcpPort(self._tls, self._speak_on_port).serve(listener)
 
     async def serve_tunnel(self, tunnel: socket.socket, owner: Peer) -> None:
-        """Take over a connection on which only credentials of its owner count."""
-        await self._speak(tunnel, Way.TUNNEL, owner.id)
+        """Take over a connection on which only credentials of its owner count or, if the owner is
+        a node, only passkeys."""
+        if owner.role is PeerRole.CLIENT:
+            await self._speak(tunnel, Way.TUNNEL, owner.id)
+        else:
+            await self._speak(tunnel, Way.ENTRY)
 
     def _abort_all(self) -> None:
         for connection in list(self._state.connections):
@@ -264,8 +275,9 @@ class Connections:
         tls: ssl.SSLContext | None = None,
     ) -> None:
         state: dict[str, Any] = {"way": way, "owner": owner, "is_local": way is Way.SOCKET}
+        config = self._public_config if way is Way.ENTRY else self._config
         await asyncio.get_running_loop().connect_accepted_socket(
-            lambda: Connection(self._config, self._state, state, self._portions[way]),
+            lambda: Connection(config, self._state, state, self._portions[way]),
             caller,
             ssl=tls,
         )

@@ -59,7 +59,12 @@ class Credentials:
         A credential may be so new that this manager has not heard of it yet, or may have ended
         while this manager was down. Raises `Unavailable` for an unknown one if no leader answers.
         """
-        digest = digest_of(presented)
+        return await self.login_by_digest(digest_of(presented), kinds)
+
+    async def login_by_digest(
+        self, digest: bytes, kinds: Collection[CredentialKind]
+    ) -> Login | None:
+        """Return the login for the credential with this digest, as `login` does."""
         key = credential_id(digest)
         if not self._has_asked or key not in self._backend.view.credentials:
             is_current = await self.catch_up()

@@ -17,6 +17,10 @@ class TooLarge(Invalid):
     """The body of the request is beyond its limit."""
 
 
+class TooMany(Unavailable):
+    """The caller has sent more requests than it may."""
+
+
 class Unsupported(Invalid):
     """The request asks for a change that is never made."""
 
@@ -34,6 +38,7 @@ STATUSES = (
     (Denied, HTTPStatus.FORBIDDEN),
     (NotFound, HTTPStatus.NOT_FOUND),
     (Conflict, HTTPStatus.CONFLICT),
+    (TooMany, HTTPStatus.TOO_MANY_REQUESTS),
     (Unavailable, HTTPStatus.SERVICE_UNAVAILABLE),
 )
 """The status for each kind of error. The first row that fits counts."""

@@ -12,15 +12,12 @@ from contextlib import AsyncExitStack, suppress
 from meshswarm.api import sockets
 from meshswarm.calls.attempts import PATIENCE, TRY_S, Attempts
 from meshswarm.client import Client
-from meshswarm.cluster.clients.http_access import INPUT, OPEN, PIECE_BYTES
+from meshswarm.cluster.clients.http_access import BUSY_PAUSE_S, INPUT, OPEN, PIECE_BYTES
 from meshswarm.errors import Conflict, Denied, MeshswarmError, NotFound, Unavailable
 from meshswarm.mesh.links import Link
 from meshswarm.mesh.peers import Lane
 from meshswarm.mesh.requests import Chunk
 lazy from meshswarm.api.login import not_forwarded
-
-BUSY_PAUSE_S = 0.02
-"""The pause before input is offered again to a server that has no space for it."""
 
 
 def listening(port: int = 0) -> socket.socket:

@@ -25,6 +25,7 @@ class Gate:
 
     def __init__(self, app: ASGIApp, backend: Backend, credentials: Credentials) -> None:
         self._app = app
+        self._backend = backend
         self._credentials = credentials
         self._names = frozenset(name.lower() for name in backend.settings.http.names)
         self._turns = Turns()
@@ -41,7 +42,7 @@ class Gate:
             if scope["type"] == "websocket":
                 await send({"type": "websocket.close"})  # before the handshake, this sends 403
             else:
-                await _refused(request, error)(scope, receive, send)
+                await self._refusal(request, error)(scope, receive, send)
             return
         if login is None or login.credential is None:
             await self._app(scope, receive, send)
@@ -68,6 +69,19 @@ class Gate:
             )
         access.check_origin(request, has_session=kind is CredentialKind.SESSION)
         return login
+
+    def _refusal(self, request: HTTPConnection, error: Denied | Unavailable) -> Response:
+        is_browser = "text/html" in request.headers.get("accept", "")
+        if is_browser and isinstance(error, Unavailable):
+            return failed("The login failed", error, status_of(error))
+        if not isinstance(error, NotLoggedIn):
+            return refusal(error)
+        response = self._login_page() if is_browser else refusal(error)
+        response.headers["www-authenticate"] = 'Bearer realm="meshswarm"'
+        return response
+
+    def _login_page(self) -> Response:
+        return not_logged_in()
 
     async def _while_valid(self, login: Login, scope: Scope, receive: Receive, send: Send) -> None:
         """Run the handler, and cut it off with its connection when the login ends."""
@@ -107,14 +121,3 @@ def _hint(request: HTTPConnection) -> str:
     if _is_page(request):
         return "`meshswarm dashboard` logs a browser in"
     return "`meshswarm client token NAME` makes a token, and `client certificate` files for Docker"
-
-
-def _refused(request: HTTPConnection, error: Denied | Unavailable) -> Response:
-    is_browser = "text/html" in request.headers.get("accept", "")
-    if is_browser and isinstance(error, Unavailable):
-        return failed("The login failed", error, status_of(error))
-    if not isinstance(error, NotLoggedIn):
-        return refusal(error)
-    response = not_logged_in() if is_browser else refusal(error)
-    response.headers["www-authenticate"] = 'Bearer realm="meshswarm"'
-    return response

@@ -23,7 +23,12 @@ HOME = "/ui/"
 
 
 def cookie_name(request: HTTPConnection) -> str:
-    """Return a name with the port: browsers share cookies between all ports of a host."""
+    """Return a name with the port: browsers share cookies between all ports of a host.
+
+    At the public address, the prefix keeps apps on neighbouring domains from setting the cookie.
+    """
+    if request.state.way is Way.ENTRY:
+        return "__Host-meshswarm-session"
     return f"meshswarm-session-{host_and_port(request)[1]}"
 
 
@@ -47,13 +52,13 @@ async def log_in(request: Request) -> Response:
     except MeshswarmError as error:
         return failed("The login failed", error, status_of(error))
     response = RedirectResponse(HOME, 303, HEADERS)
-    _set_cookie(request, response, cookie, SESSION_MS // 1_000)
+    set_cookie(request, response, cookie, SESSION_MS // 1_000)
     return response
 
 
 async def log_out(request: Request) -> Response:
     """End the session on all managers. The browser forgets its cookie even without a quorum."""
-    response = logged_out()
+    response = RedirectResponse(HOME, 303) if request.state.way is Way.ENTRY else logged_out()
     if (session := session_of(request)) is not None:
         end = EndCredentials(member_id=session.member_id, ids=(session.id,))
         try:
@@ -61,7 +66,7 @@ async def log_out(request: Request) -> Response:
         except Unavailable as error:
             title = "Logged out in this browser only"
             response = failed(title, error, status_of(error))
-    _set_cookie(request, response, "", 0)
+    set_cookie(request, response, "", 0)
     return response
 
 
@@ -74,14 +79,16 @@ async def _carry_out(request: Request, command: Command, by: str) -> None:
         await backend.read()
 
 
-def _set_cookie(request: Request, response: Response, value: str, lifetime_s: int) -> None:
+def set_cookie(request: Request, response: Response, value: str, lifetime_s: int) -> None:
+    """Give the browser the cookie of a session. With a lifetime of 0, the browser forgets it."""
+    is_public = request.state.way is Way.ENTRY
     is_secure = request.state.way is Way.TLS or not is_loopback(host_and_port(request)[0])
     response.set_cookie(
         cookie_name(request),
         value,
         max_age=lifetime_s,
-        path=HOME.rstrip("/"),
-        secure=is_secure,
+        path="/" if is_public else HOME.rstrip("/"),  # the prefix of its name demands "/"
+        secure=is_secure or is_public,
         httponly=True,
         samesite="lax",  # with "strict", a link in a chat would open a page that is logged out
     )
@@ -108,6 +115,10 @@ STYLE = """
 main { max-width: 34rem; margin: 18vh auto 0; padding: 0 1.25rem; overflow-wrap: anywhere }
 h1 { font-size: 1.6rem; line-height: 1.25; margin: .25rem 0 1rem }
 header { opacity: .7; font-weight: 600 }
+button { font: inherit; font-weight: 600; padding: .8rem 1.4rem; border: 0; border-radius: .5rem;
+  background: CanvasText; color: Canvas; cursor: pointer }
+button:disabled { opacity: .4; cursor: default }
+[role=alert] { color: light-dark(#b3261e, #ffb4ab) }
 pre { padding: .8rem 1rem; border-radius: .5rem; background: #8882; white-space: pre-wrap }
 """
 
@@ -132,24 +143,24 @@ UNREACHED = """<p>Your services may run all the same. Reload this page to try ag
 
 def not_logged_in() -> Response:
     """Return the page for a browser without a valid session."""
-    return _page("You are not logged in", HOW, 401)
+    return plain_page("You are not logged in", HOW, 401)
 
 
 def link_is_over() -> Response:
     """Return the page for a link that starts no session."""
     back = '<p>If you opened it in this browser, <a href="/ui/">go to the dashboard</a>.</p>'
-    return _page("This link was used already, has expired, or is not valid", back + HOW, 403)
+    return plain_page("This link was used already, has expired, or is not valid", back + HOW, 403)
 
 
 def logged_out() -> Response:
     """Return the page after a logout."""
-    return _page("You are logged out", HOW, 200)
+    return plain_page("You are logged out", HOW, 200)
 
 
 def failed(title: str, error: MeshswarmError, status: int) -> Response:
     """Return a page with the error and its hint."""
     hint = f"<pre>{escape(error.hint)}</pre>" if error.hint else ""
-    return _page(title, f"<p>{escape(error.message)}</p>{hint}", status)
+    return plain_page(title, f"<p>{escape(error.message)}</p>{hint}", status)
 
 
 def not_forwarded(error: MeshswarmError) -> bytes:
@@ -157,15 +168,16 @@ def not_forwarded(error: MeshswarmError) -> bytes:
     reasons = "\n".join((error.message, *error.details))
     why = f"<pre>{escape(reasons)}</pre>"
     if isinstance(error, Denied):
-        page = _page("You have no access to this cluster", REVOKED + why, 403)
+        page = plain_page("You have no access to this cluster", REVOKED + why, 403)
     else:
-        page = _page("No manager answers", UNREACHED + why, 503)
+        page = plain_page("No manager answers", UNREACHED + why, 503)
     lines = [f"HTTP/1.1 {page.status_code} {HTTPStatus(page.status_code).phrase}"]
     lines += [f"{name}: {value}" for name, value in page.headers.items()]
     return "\r\n".join([*lines, "connection: close", "", ""]).encode() + page.body
 
 
-def _page(title: str, body: str, status: int) -> Response:
+def plain_page(title: str, body: str, status: int) -> Response:
+    """Return a page with this title and body, which are HTML."""
     page = f"""<!doctype html>
 <html lang="en">
 <meta charset="utf-8">

@@ -223,7 +223,7 @@ class ManagerNode:
         self.http_access = HttpAccess(
             self.driver.feed, self.proposals, self.encryption, self._endpoint
         )
-        self.http_tunnels = HttpTunnels(self._endpoint)
+        self.http_tunnels = HttpTunnels(self.driver.feed, self._endpoint)
         self.relay = Relay(
             self.driver,
             self.sessions,

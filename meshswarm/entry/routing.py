@@ -196,12 +196,17 @@ def wanted_names(parts: Iterable[Routed], settings: EntrySettings) -> frozenset[
 def wanting_routers(parts: Iterable[Routed], settings: EntrySettings) -> dict[str, Router]:
     """Return the names that need a certificate, each with the router that says how to get it.
 
-    A router with secrets wins. A host that an ordered wildcard covers needs no order.
+    A router with secrets wins. A host that an ordered wildcard covers needs no order, and the
+    dashboard also uses a wildcard from secrets.
     """
     routers = sorted(
         (x for part in parts for x in part.routers), key=lambda x: (x.secrets, x.uses_dns)
     )
     found = {name: router for router in routers for name in router.certificates}
+    if (host := settings.dashboard) and not any(
+        router.secrets and wildcard_over(host) in router.certificates for router in routers
+    ):
+        found[host] = _dashboard_router(host)
     ordered = {
         name for name, router in found.items() if settings.answers_dns(name) and not router.secrets
     }
@@ -210,6 +215,14 @@ def wanting_routers(parts: Iterable[Routed], settings: EntrySettings) -> dict[st
         for name, router in found.items()
         if router.secrets or is_wildcard(name) or wildcard_over(name) not in ordered
     }
+
+
+def _dashboard_router(host: str) -> Router:
+    labels = (
+        ("http.routers.dashboard.rule", f"Host(`{host}`)"),
+        ("http.routers.dashboard.tls.certresolver", "default"),
+    )
+    return site_of(Labelled(labels=labels)).routers[0]
 
 
 def names_of_others(

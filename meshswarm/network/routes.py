@@ -105,6 +105,8 @@ class AccountRoute:
     reports whether the entry answers there."""
     holder: NodeId | None = None
     """The node to which that command has led the clients."""
+    dashboard: str = ""
+    """The host name at which the entry serves the dashboard; empty if it does not."""
 
 
 @frozen(kw_only=True)
@@ -227,8 +229,9 @@ def _entry_route(entry: HttpEntry) -> AccountRoute | None:
         address="" if settings.address_command else settings.address,
         has_command=has_command,
         holder=entry.move.holder if entry.move else None,
+        dashboard=settings.dashboard,
     )
-    return route if route.thumbprint or route.address or has_command else None
+    return route if route.thumbprint or route.address or has_command or route.dashboard else None
 
 
 def _service_route(view: View, service: Service) -> ServiceRoute | None:

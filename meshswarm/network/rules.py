@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv4Network
 from attrs import evolve, frozen
 
 from meshswarm.ids import ServiceId
-from meshswarm.model.entry import CHALLENGE_PORT, ENTRY
+from meshswarm.model.entry import CHALLENGE_PORT, DASHBOARD_PORT, ENTRY
 from meshswarm.model.network import (
     NODES,
     STANDBY_PORT,
@@ -38,7 +38,7 @@ REMOVAL = f"add table {TABLE}\ndelete table {TABLE}\n"
 
 BRIDGE_TABLE = "bridge meshswarm"
 
-HOST_PORTS = (DNS_PORT, CHALLENGE_PORT)
+HOST_PORTS = (DNS_PORT, CHALLENGE_PORT, DASHBOARD_PORT)
 """The ports of a host that only the containers in its networks may reach."""
 
 _BEFORE_ENGINE = -110

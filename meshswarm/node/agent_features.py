@@ -23,6 +23,7 @@ from meshswarm.features.backup.restic import FOLDER
 from meshswarm.features.builds.agent.server import BuildServer
 from meshswarm.features.disks.agent.watch import DiskWatch
 from meshswarm.features.entry.agent.address import AddressKeeper
+from meshswarm.features.entry.agent.dashboard import DashboardRelay
 from meshswarm.features.entry.agent.feed import EntryFeed
 from meshswarm.features.host_paths.agent import look_at, serve_paths
 from meshswarm.features.kept_logs.agent import LogKeeper
@@ -38,6 +39,7 @@ from meshswarm.features.volume_transfers.agent.steps import Fetch
 from meshswarm.features.volume_transfers.agent.transfers import Transfers
 from meshswarm.ids import TaskId
 from meshswarm.mesh.keys import KeyPair
+from meshswarm.mesh.links import Link
 from meshswarm.mesh.node_links import serve_call, serve_stream
 from meshswarm.mesh.peers import NODES
 from meshswarm.model.kept_logs import LIST_COPIES, LIST_KEPT, READ_COPY, READ_KEPT
@@ -358,12 +360,17 @@ async def _without_pool(facts: NodeDescription) -> NodeDescription:
 
 
 def _add_entry(agent: Agent) -> None:
+    def links() -> list[Link]:
+        managers = sorted(agent.session.managers, key=lambda peer: peer != agent.manager)
+        return [agent.endpoint.link(manager) for manager in managers]
+
     feed = EntryFeed(
         agent.endpoint,
         lambda: agent.manager,
         agent.supervisor.entry_records,
         agent.runtimes,
         agent.files_root,
+        DashboardRelay(links),
     )
     if agent.traffic is not None:
         agent.traffic.followers.append(feed.follow)

@@ -37,6 +37,7 @@ from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.task import Health
 from meshswarm.network.endpoints import Standing, endpoint_of, standing_of
+from meshswarm.store.handlers.passkeys import dashboard_host
 from meshswarm.store.lookups.vitals import observation_of
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, behind
 from meshswarm.store.view import Table, View
@@ -104,7 +105,9 @@ def check_certificates(
         return
     others = [service for service in view.services.values() if service.spec.stack != stack.name]
     own = wanting_routers(parts := _parts_after(others, stack.services), EntrySettings())
-    foreign = wanting_routers(route(sources_of(others)), EntrySettings())
+    foreign = wanting_routers(
+        route(sources_of(others)), EntrySettings(dashboard=dashboard_host(view))
+    )
     faults = [
         f"another route has a certificate for {host}: use the same secrets"
         for host in _with_two_certificates(parts, foreign)
@@ -232,7 +235,12 @@ def _findings(settings: EntrySettings, parts: Iterable[Routed]) -> tuple[list[st
                 "its route gets HTTPS, and HTTP redirects there from the first deploy after the "
                 "certificate has arrived; to stay with plain HTTP, write `tls: none`"
             )
-        for name, router in sorted(wanting_routers([part], settings).items()):
+        refused += (
+            f"router {router.name}: {settings.dashboard} is the address of the dashboard"
+            for router in part.routers
+            if settings.dashboard in router.rule.hosts | router.certificates
+        )
+        for name, router in sorted(wanting_routers([part], evolve(settings, dashboard="")).items()):
             if not router.secrets and (
                 why := obstacle_to(name, settings, uses_dns=router.uses_dns)
             ):

@@ -12,17 +12,18 @@ from contextlib import ExitStack, suppress
 from meshswarm.cluster.change_feed import ChangeFeed
 from meshswarm.cluster.consensus.proposals import Proposals
 from meshswarm.cluster.keys.secret_encryption import SecretEncryption
-from meshswarm.errors import Conflict, Invalid, NotFound, Unavailable
+from meshswarm.errors import Conflict, Denied, Invalid, NotFound, Unavailable
 from meshswarm.formats import codec
 from meshswarm.ids import ClientId, Index, NodeId, digest_id
 from meshswarm.mesh.endpoint import Endpoint
-from meshswarm.mesh.peers import Peer, PeerRole
+from meshswarm.mesh.peers import EVERYONE, Peer, PeerRole
 from meshswarm.mesh.requests import Chunk, Reply, Request
 from meshswarm.model.access import AccessRole, Need, check_role
+from meshswarm.model.entry import ENTRY
 from meshswarm.store import log_entry
 from meshswarm.store.commands import encode_command
 from meshswarm.store.topics.credentials import EndCredentials, PutCredential
-from meshswarm.store.view import Table
+from meshswarm.store.view import Table, View
 lazy from meshswarm.cluster.clients.http_authority import Authority
 
 # --- calls with which clients get and end their credentials ---------------------------------------
@@ -107,32 +108,39 @@ def _name_of(request: Request) -> log_entry.Request | None:
 
 # --- tunnels over the mesh, to a manager that needs no open port for HTTP -------------------------
 # A stream carries the manager's bytes, and calls carry the client's. A tunnel gives no rights: each
-# request in it has to log in, as the client that opened the tunnel.
+# request in it has to log in, as the client that opened the tunnel. A node's tunnel carries the
+# requests that its entry gets for the dashboard, and leads to nothing else.
 
 
 OPEN, INPUT = "http.tunnel", "http.input"
 
 PIECE_BYTES = 32 << 10
 
+BUSY_PAUSE_S = 0.02
+"""The pause before input is offered again to a server that has no space for it."""
+
 MAX_TUNNELS = 256
-"""How many tunnels one client can have to one manager."""
+"""How many tunnels one client or node can have to one manager."""
 
 
 class HttpTunnels:
     """A part of each manager."""
 
-    def __init__(self, endpoint: Endpoint) -> None:
+    def __init__(self, feed: ChangeFeed, endpoint: Endpoint) -> None:
+        self._feed = feed
         self.serve: Callable[[socket.socket, Peer], Awaitable[None]] | None = None
         """Takes over a socket, and speaks HTTP on it. The HTTP server sets this while it runs."""
         self._open: dict[NodeId, dict[str, socket.socket]] = {}
-        endpoint.on_stream(OPEN, self._tunnel, {PeerRole.CLIENT})
-        endpoint.on_call(INPUT, self._input, {PeerRole.CLIENT})
+        endpoint.on_stream(OPEN, self._tunnel, EVERYONE)
+        endpoint.on_call(INPUT, self._input, EVERYONE)
 
     async def _tunnel(self, request: Request) -> AsyncIterator[Chunk]:
         """Yield an empty chunk once the tunnel is open, then the bytes of the HTTP server."""
         name, own = _tunnel_name(request), self._open.setdefault(request.peer.id, {})
         if (serve := self.serve) is None:
             raise Unavailable("this manager serves no HTTP: `[http] enabled` is false")
+        if request.peer.role is not PeerRole.CLIENT:
+            _check_entry(self._feed.view, request.peer)
         if len(own) >= MAX_TUNNELS:
             raise Unavailable(f"{request.peer.name} has {MAX_TUNNELS} tunnels, the most allowed")
         if name in own:
@@ -169,6 +177,14 @@ class HttpTunnels:
             except ConnectionError:
                 pass
         raise NotFound("the tunnel is closed")
+
+
+def _check_entry(view: View, node: Peer) -> None:
+    """Raise `Denied` unless the node runs the entry. Other nodes must not see logins."""
+    service = view.service_named(ENTRY)
+    tasks = view.tasks_of(service.id) if service else ()
+    if not any(task.node_id == node.id and not task.status.state.is_terminal for task in tasks):
+        raise Denied(f"{node.name} runs no entry, so it passes on no requests for the dashboard")
 
 
 def _tunnel_name(request: Request) -> str:

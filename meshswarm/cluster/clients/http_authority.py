@@ -40,12 +40,15 @@ class Authority:
         self.pem = self._signed(own)
         """The authority's certificate. Those of all managers have the same name and key."""
 
-    def for_server(self, name: str, hosts: Iterable[str], now: datetime) -> bytes:
-        """Return a new private key and its certificate for these names and addresses, in PEM."""
-        key = new_key()
+    def for_server(self, name: str, hosts: Iterable[str], now: datetime | None) -> bytes:
+        """Return a new private key and its certificate for these names and addresses, in PEM.
+
+        Without `now`, the certificate does not expire.
+        """
+        key, end = new_key(), now + timedelta(days=SERVER_DAYS) if now else NEVER
         names = x509.SubjectAlternativeName([_host(host) for host in dict.fromkeys(hosts)])
         certificate = (
-            self._begun(_named(name), key.public_key(), now + timedelta(days=SERVER_DAYS))
+            self._begun(_named(name), key.public_key(), end)
             .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), False)
             .add_extension(names, False)
         )

@@ -18,6 +18,7 @@ from meshswarm.agent.runtimes.interface import Runtime
 from meshswarm.agent.task_record import Held, HeldState, TaskRecord
 from meshswarm.entry.traffic import CLIENTS, COUNTS, WAKE, Counts, NodeCounts
 from meshswarm.errors import MeshswarmError, Unavailable
+from meshswarm.features.entry.agent.dashboard import DashboardRelay
 from meshswarm.features.entry.agent.document import certificates_file
 from meshswarm.features.entry.agent.holds import LOOPBACK, Challenges, Holds, own_address_for
 from meshswarm.features.entry.agent.publisher import Publisher, TraefikTask
@@ -86,7 +87,9 @@ class EntryFeed:
         records: Callable[[], Mapping[TaskId, TaskRecord]],
         runtimes: Mapping[RuntimeKind, Runtime],
         root: FilesRoot,
+        dashboard: DashboardRelay,
     ) -> None:
+        self._dashboard = dashboard
         self._endpoint = endpoint
         self._manager = manager
         self._records = records
@@ -109,13 +112,16 @@ class EntryFeed:
         self._holds.keep(self._publishers)
         certificates = await self._keys.file(routes.certificates if tasks else {})
         urls = await self._listen(routes, [held for held, _ in tasks])
+        account = routes.http_entries.get(ENTRY)
+        dashboards = await self._dashboard.files(
+            account.dashboard if account else "", [held for held, _ in tasks]
+        )
         async with asyncio.TaskGroup() as group:
             for task_id, publisher in self._publishers.items():
                 entry, url = routes.tasks[task_id], urls.get(task_id, "")
                 acme = url if _thumbprint(routes) else ""
-                work = publisher.publish(
-                    routes, entry, certificates, acme, self._for_holds(task_id, url)
-                )
+                holds, dashboard = self._for_holds(task_id, url), dashboards.get(task_id)
+                work = publisher.publish(routes, entry, certificates, acme, holds, dashboard)
                 group.create_task(work, name="entry")
 
     def _for_holds(self, task_id: TaskId, url: str) -> str:
@@ -138,6 +144,7 @@ class EntryFeed:
                 await self._wake(sorted(self._holds.waiting))
         finally:
             self._challenges.keep(())
+            self._dashboard.close()
 
     async def _wake(self, services: list[ServiceId]) -> None:
         if services and (manager := self._manager()) is not None:
@@ -230,7 +237,8 @@ class EntryFeed:
         statuses = (publisher.status for publisher in self._publishers.values())
         absent = EntryStatus(obstacle="Traefik does not run yet")
         best = min(statuses, key=lambda status: status.obstacle, default=absent)
-        return Reply(None, (codec.encode(evolve(best, obstacle=best.obstacle or self._obstacle)),))
+        obstacle = best.obstacle or self._obstacle or self._dashboard.obstacle
+        return Reply(None, (codec.encode(evolve(best, obstacle=obstacle)),))
 
 
 def _thumbprint(routes: Routes) -> str:

@@ -72,13 +72,15 @@ class Publisher:
         certificates: bytes | None,
         challenges_url: str,
         holds_url: str = "",
+        dashboard: bytes | None = None,
     ) -> None:
         """Return once Traefik has these routes, or cannot get them now.
 
-        If `certificates` is None, Traefik keeps those that it has.
+        If `certificates` is None, Traefik keeps those that it has. `dashboard` is the file with the
+        dashboard's routes.
         """
         urls = (challenges_url, holds_url)
-        wanted = (routes, certificates, urls)
+        wanted = (routes, certificates, urls, dashboard)
         if wanted == self._done:
             if not await self.traefik.has_lost_document():
                 return
@@ -90,6 +92,7 @@ class Publisher:
             if certificates is None and not (self.traefik.folder / CERTIFICATES).exists():
                 raise Unavailable("no manager provides the certificates")
             more = {} if certificates is None else {CERTIFICATES: certificates}
+            more |= {} if dashboard is None else {"dashboard.yml": dashboard}
             status, self._done = await self._publish(routes, entry, more, urls), wanted
         except (MeshswarmError, OSError) as error:
             status = evolve(self.status, obstacle=str(error))

@@ -82,6 +82,9 @@ def goal_of(view: View, dns: DnsSettings, history: History | None, now_ms: int) 
         {task.node_id for task in view.tasks_of(service.id) if task.is_live} if service else ()
     )
     specs = (other.spec for other in view.services.values() if service)
+    domains = {host for spec in specs for host in hosts_of(served_labels(spec))}
+    if service and settings.dashboard:
+        domains.add(settings.dashboard)
     nodes, targets = view.sorted_nodes(), []
     for node in (node for node in nodes if node.is_wired or node.id in running):
         serves, since_ms = history[node.id] if history else (_can_serve(node, settings), 0)
@@ -96,7 +99,7 @@ def goal_of(view: View, dns: DnsSettings, history: History | None, now_ms: int) 
         targets.append(target)
     return DnsGoal(
         dns=dns,
-        domains=tuple(sorted({host for spec in specs for host in hosts_of(served_labels(spec))})),
+        domains=tuple(sorted(domains)),
         targets=tuple(targets),
         own=frozenset(x for node in nodes for x in (*_labelled(node), *_found(node, settings))),
         mesh_names=frozenset(node.address.rpartition(":")[0].lower().rstrip(".") for node in nodes),
