@@ -118,7 +118,8 @@ async def add_client(
     if present is not None and present.public_key != public_key:
         raise Conflict(
             f"there is a client {name} already",
-            hint=f"for a new key: `meshswarm client revoke {name}`, then add it again; for another "
+            hint=f"for a passkey: `meshswarm client invite {name}`; "
+            f"for a new key: `meshswarm client revoke {name}`, then add it again; for another "
             f"role: `meshswarm client add {name} --role ROLE --key "
             f"'{present.public_key.decode()}'`",
         )

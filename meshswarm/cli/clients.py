@@ -25,7 +25,7 @@ from meshswarm.formats.wording import age
 from meshswarm.ids import NodeId
 from meshswarm.mesh import keys
 from meshswarm.model.access import Access, AccessRole, check_role
-from meshswarm.model.credential import Credential
+from meshswarm.model.credential import INVITATION_MS, Credential
 from meshswarm.model.member import Member, MemberRole
 from meshswarm.model.powers import GRANTS
 from meshswarm.pacing.wall_clock import now_ms
@@ -34,9 +34,11 @@ from meshswarm.settings import ClientRow
 from meshswarm.store.handlers.credentials import holder_of
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.clients import end, id_of, new_certificate, new_token
+lazy from meshswarm.actions.dashboard import dashboard_url
+lazy from meshswarm.actions.dashboard import invite as new_invitation
 lazy from meshswarm.cli.services.update import spec_edits
 
-# --- logins over HTTP: `token`, `certificate`, `credentials` and `logout` -------------------------
+# --- logins over HTTP: `invite`, `token`, `certificate`, `credentials` and `logout` ---------------
 
 Name = Annotated[
     str,
@@ -54,6 +56,25 @@ Expires = Annotated[
         help="How long it is valid, such as 12h or 90d; `never` for no end.",
     ),
 ]
+
+
+def invite(ctx: typer.Context, name: Name, output: Output = None) -> None:
+    """Print a link with which a client creates a passkey for the dashboard.
+
+    The link works once, within 24 hours, and replaces the client's unused one. The dashboard needs
+    an address first: `meshswarm dashboard --publish HOST`.
+
+    Example: `meshswarm client invite anna`
+    """
+
+    async def made(client: Client) -> str:
+        return await new_invitation(client, await _member_id(client, name))
+
+    link = ask(options_of(ctx, None), made)
+    say(
+        f"Send this link to {name} alone. It works once, within {INVITATION_MS // 3_600_000} hours:"
+    )
+    show_result(options_of(ctx, output), {"link": link}, link)
 
 
 def token(
@@ -118,7 +139,7 @@ def certificate(
 def credentials(
     ctx: typer.Context, filters: Filters = None, watch: Watch = False, output: Output = None
 ) -> None:
-    """List tokens, certificates, links and browser sessions.
+    """List tokens, certificates, passkeys, links and browser sessions.
 
     Example: `meshswarm client credentials --filter client=anna`
     """
@@ -176,7 +197,7 @@ def logout(
     ] = None,
     output: Output = None,
 ) -> None:
-    """End tokens, certificates or browser sessions of a client. The client keeps its key.
+    """End tokens, certificates, passkeys or sessions of a client. The client keeps its key.
 
     Open requests that use them end within a second.
 
@@ -236,6 +257,24 @@ Powers = Annotated[
         f"other stacks too: {', '.join(GRANTS)}. Repeat the option for several.",
     ),
 ]
+PublicKey = Annotated[
+    str | None,
+    typer.Option(
+        "--key",
+        metavar="PUBLIC_KEY",
+        help="The public key that `meshswarm client key` printed for the client. With the key "
+        "of a present client, change what it may do.",
+        show_default="make a key",
+    ),
+]
+Invite = Annotated[
+    bool,
+    typer.Option(
+        "--invite",
+        help="Print a link to the dashboard instead, as `meshswarm client invite` does. "
+        "Without --key, the client can use only the dashboard.",
+    ),
+]
 HideOthers = Annotated[
     bool,
     typer.Option("--hide-others", help="Has no effect: --stack hides them anyway.", hidden=True),
@@ -254,16 +293,8 @@ def add(
     role: Role = None,
     stacks: Stacks = None,
     powers: Powers = None,
-    key: Annotated[
-        str | None,
-        typer.Option(
-            "--key",
-            metavar="PUBLIC_KEY",
-            help="The public key that `meshswarm client key` printed for the client. With the key "
-            "of a present client, change what it may do.",
-            show_default="make a key",
-        ),
-    ] = None,
+    key: PublicKey = None,
+    is_invited: Invite = False,
     output: Output = None,
     hide_others: HideOthers = False,
 ) -> None:
@@ -287,11 +318,16 @@ def add(
         option = "--allow" if powers else "--hide-others"
         raise typer.BadParameter("it needs --stack", param_hint=option)
     _check(name, key)
-    cluster = cluster_used(options)
     pair = keys.generate() if key is None else None
     public_key = pair.public if pair is not None else (key or "").encode()
     role = role or AccessRole.DEPLOY
     put = partial(add_client, role=role, stacks=stacks or [], powers=powers or [])
+    if is_invited:
+        ask(options, dashboard_url)  # without an address, no client is added
+        ask(options, lambda client: put(client, name, public_key))
+        invite(ctx, name, output)
+        return
+    cluster = cluster_used(options)
     added = ask(options, lambda client: put(client, name, public_key))
     managers = added.managers
     if pair is None:
@@ -434,6 +470,7 @@ def revoke(
     show(options, effects(ask(options, lambda client: revoke_clients(client, names))))
 
 
+app.command("invite")(invite)
 app.command("token")(token)
 app.command("certificate")(certificate)
 app.command("credentials")(credentials)

@@ -8,6 +8,7 @@ import sys
 import threading
 import webbrowser
 from contextlib import suppress
+from functools import partial
 from typing import Annotated
 from urllib.parse import urlsplit
 
@@ -22,6 +23,8 @@ from meshswarm.errors import Denied, NotFound, Unavailable
 from meshswarm.model.credential import LINK_MS
 from meshswarm.model.network import is_loopback
 lazy from meshswarm.actions.clients import end, id_of, new_link
+lazy from meshswarm.actions.dashboard import publish, unpublish
+lazy from meshswarm.cli.terminal.progress import act
 
 LOGOUT_S = 2.0
 """How long the command tries to end its session when it stops."""
@@ -52,8 +55,21 @@ def dashboard(
             "then forwards nothing, and ends at once.",
         ),
     ] = None,
+    host: Annotated[
+        str | None,
+        typer.Option(
+            "--publish",
+            metavar="HOST",
+            help="Serve the dashboard through the entry, with HTTPS at this host name. People log "
+            "in there with passkeys; see `meshswarm client invite`.",
+        ),
+    ] = None,
+    withdraw: Annotated[
+        bool,
+        typer.Option("--unpublish", help="Stop serving it there. The passkeys are kept."),
+    ] = False,
 ) -> None:
-    """Open the cluster's dashboard in a browser.
+    """Open the cluster's dashboard in a browser, or give it an address.
 
     The command prints a link that logs one browser in, with the rights of your client key. Until
     Ctrl-C, it forwards a local port to a manager, so the managers need no open port for HTTP.
@@ -61,6 +77,13 @@ def dashboard(
     Example: `meshswarm dashboard --print`
     """
     options = options_of(ctx, None)
+    if host is not None or withdraw:
+        if sum((host is not None, withdraw, only_print, port is not None, url is not None)) > 1:
+            option = "--unpublish" if withdraw else "--publish"
+            raise typer.BadParameter("it takes no other option", param_hint=option)
+        action = unpublish if host is None else partial(publish, host=host)
+        act(options, action, "meshswarm entry ls")
+        return
     if url is not None:
         base = _base_of(url, port)
         _show(f"{base}/login/{ask(options, new_link)}", only_print)

@@ -1,5 +1,6 @@
 """The HTTP entry in a cluster of processes, with a real Traefik and a private authority."""
 
+import asyncio
 import json
 import sys
 from collections.abc import Iterator
@@ -9,6 +10,7 @@ from typing import Any
 import pytest
 from attrs import frozen
 
+from tests.support.browser import add_authenticator, browsing, check_fit
 from tests.support.dev import Dev, dev_cluster, eventually
 from tests.support.http_entry import Address, Authority, authority, free_ports, get
 from tests.support.live_files import files_with
@@ -126,6 +128,55 @@ def test_certificates_are_ordered_once_and_renewed_by_the_next_leader(world: Wor
     assert 3 == pebble.issued
     assert "There are now 2 accounts" not in pebble.log.read_text()
     assert [] == files_with(b"PRIVATE KEY", dev.directory)
+
+
+@pytest.mark.browser
+async def test_an_invited_browser_logs_in_with_a_passkey(world: World, chromium: str) -> None:
+    from playwright.async_api import expect
+
+    host, trust = "ops.localhost", world.pebble.trust
+
+    async def run(*arguments: str) -> str:
+        return await asyncio.to_thread(world.dev.run, *arguments, timeout_s=PATIENCE_S)
+
+    async def until_status(status: int) -> None:
+        def all_have_it() -> bool:
+            return all(get(world.https, host, "/join", trust).status == status for _ in range(6))
+
+        await asyncio.to_thread(eventually, all_have_it)
+
+    world.pebble.point(host, HERE)
+    await run("dashboard", "--publish", host)
+    link = (await run("client", "add", "anna", "--role", "view", "--invite")).strip()
+    await until_status(200)
+    origin = f"https://{host}:{world.https[1]}"
+    assert f"{origin}/ui/" == get(world.http, host, "/ui/").headers["Location"]
+    assert "Strict-Transport-Security" in get(world.https, host, "/join", trust).headers
+    async with browsing(chromium, origin, ignore_https_errors=True) as page:
+        await add_authenticator(page)
+        await page.goto(link)
+        await expect(page.locator("h1")).to_have_text("You are invited as anna")
+        await check_fit(page, "invitation")
+        await page.get_by_role("button", name="Create a passkey").click()
+        await expect(page.locator(".who")).to_have_text("anna")
+
+        await page.get_by_role("button", name="Log out").click()
+        await expect(page.locator("h1")).to_have_text("Log in")
+        await page.goto(link)
+        await expect(page.get_by_role("alert")).to_contain_text("was used already")
+        await check_fit(page, "invitation-used")
+        await page.goto("/ui/hosts")
+        await expect(page.get_by_role("button")).to_be_enabled()
+        await check_fit(page, "passkey-login")
+        await page.get_by_role("button", name="Log in with a passkey").click()
+        await expect(page.locator(".who")).to_have_text("anna")
+        assert page.url.endswith("/ui/hosts")
+
+        await run("client", "revoke", "anna")
+        await page.get_by_role("button", name="Log in with a passkey").click()
+        await expect(page.get_by_role("alert")).to_contain_text("its access has ended")
+    await run("dashboard", "--unpublish")
+    await until_status(404)
 
 
 def test_settings_with_which_traefik_does_not_start_are_not_kept(world: World) -> None:

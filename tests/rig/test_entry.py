@@ -16,7 +16,17 @@ from meshswarm.model.entry import ENTRY
 from tests.support.dev import Dev, eventually
 from tests.support.docker_engine import IMAGE
 from tests.support.firewalls import close_with_ufw
-from tests.support.http_entry import TRAEFIK, ask, authority, connected, get, load, put_traefik
+from tests.support.http_entry import (
+    TRAEFIK,
+    Address,
+    ask,
+    authority,
+    connected,
+    get,
+    load,
+    put_traefik,
+)
+from tests.support.passkeys import Authenticator
 from tests.support.patience import PATIENCE_S
 from tools.rig.fleet import CLIENTS, Fleet, fleet
 
@@ -125,3 +135,42 @@ def test_every_node_serves_https_through_updates_and_the_loss_of_the_leader(host
     hosts.engines["b"].docker("kill", old.id)
     left = [partial(request, timeout_s=2.0) for request in secure[1:]]
     eventually(lambda: all((one := ask_()).body == "2" and one.serial == serial for ask_ in left))
+
+
+@pytest.mark.covered_by(
+    "tests/api/test_public.py::test_sessions_and_begun_logins_outlast_their_manager",
+    "tests/api/test_public.py::test_the_hop_needs_the_key_of_traefik_and_a_node_with_the_entry",
+    "tests/integration/test_http_entry.py::test_an_invited_browser_logs_in_with_a_passkey",
+)
+def test_the_dashboard_and_its_logins_outlast_the_leader(hosts: Fleet) -> None:
+    dev, name = Dev(hosts.folder), "ops.test"
+    a, b, c = ((hosts.rig.address(host), 443) for host in NAMES)
+    eventually(lambda: dev.try_("node", "ls", "-o", "json").stdout.count('"ready"') == 3)
+    with authority(hosts.folder, hosts.rig.address(CLIENTS), 80) as pebble:
+        pebble.point(name, c[0])
+        dev.run("cluster", "elect", "a")
+        where = (f"--image={TRAEFIK}", "--constraint=node.hostname!=c")
+        dev.run("entry", "enable", *where, *pebble.options, timeout_s=PATIENCE_S)
+        dev.run("dashboard", "--publish", name, timeout_s=PATIENCE_S)
+    ask_at = partial(get, host=name, tls=pebble.trust, timeout_s=5.0)
+    eventually(lambda: all(ask_at(node, path="/join").status == 200 for node in (a, b, c)))
+
+    def post(node: Address, step: str, **fields: object) -> tuple[dict, dict[str, str]]:
+        with closing(connected(node, name, pebble.trust)) as connection:
+            origin = {"Origin": f"https://{name}"}
+            connection.request("POST", f"/passkey/{step}", json.dumps(fields), origin)
+            with connection.getresponse() as answer:
+                assert 200 == answer.status, answer.read()
+                cookie = answer.getheader("Set-Cookie", "").partition(";")[0]
+                return json.load(answer), {"Cookie": cookie}
+
+    link, phone = dev.run("client", "add", "anna", "--role=view", "--invite"), Authenticator(name)
+    secret = link.strip().partition("#")[2]
+    begun, _ = post(a, "register/begin", invitation=secret)
+    _, own = post(c, "register", invitation=secret, answer=phone.create(begun["options"]), **begun)
+    begun, _ = post(a, "login/begin")
+    hosts.crash("a")
+    eventually(lambda: all(ask_at(node, path="/ui/", headers=own).status == 200 for node in (b, c)))
+    eventually(lambda: dev.try_("node", "ls", "-o", "json").stdout.count('"down"') == 1)
+    _, new = post(b, "login", answer=phone.get(begun["options"]), **begun)
+    assert ">anna<" in ask_at(b, path="/ui/", headers=new).body

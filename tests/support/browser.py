@@ -31,7 +31,7 @@ FLAGS = (
     "--disable-sync",
     "--disable-dev-shm-usage",
     "--no-proxy-server",
-    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE *localhost",
     "--hide-scrollbars",
     "--font-render-hinting=none",
     "--remote-debugging-port=0",
@@ -164,3 +164,12 @@ async def check_fit(page: Page, name: str) -> None:
         assert size["width"] == await page.evaluate("document.documentElement.scrollWidth"), name
         if folder := os.environ.get("SCREENSHOTS"):
             await page.screenshot(path=Path(folder, f"{name}{look}.png"), full_page=True)
+
+
+async def add_authenticator(page: Page) -> None:
+    """Give the page Chromium's virtual authenticator, which agrees to everything at once."""
+    session = await page.context.new_cdp_session(page)
+    await session.send("WebAuthn.enable")
+    kind = {"protocol": "ctap2", "transport": "internal", "hasResidentKey": True}
+    verifying = {"hasUserVerification": True, "isUserVerified": True}
+    await session.send("WebAuthn.addVirtualAuthenticator", {"options": kind | verifying})

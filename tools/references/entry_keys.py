@@ -18,7 +18,8 @@ SECTIONS = (
             "dns": "The domains at the DNS provider; an empty list without a provider",
             "certificates": "Certificates that exist or are wanted",
             "problems": "Labels that do not work: `service`, `message`",
-            "settings": "The options of `entry enable`; `null` before its first use",
+            "settings": "The options of `entry enable`, and the host name of the `dashboard`; "
+            "`null` before its first use",
         },
     ),
     (

@@ -10,14 +10,12 @@ from meshswarm.agent.runtimes.docker import runtime
 from meshswarm.agent.runtimes.process import host_calls
 from meshswarm.agent.serving import requests
 from meshswarm.agent.volumes.data import MAX_STREAMS
-from meshswarm.api import connections, exchange, git_hooks
-from meshswarm.api.connections import MAX_HEAD_BYTES
+from meshswarm.api import exchange, git_hooks
 from meshswarm.api.dashboard import children, deploy, live, pages, terminal
 from meshswarm.api.dashboard import logs as page_logs
 from meshswarm.api.dashboard.lists.page import MAX_ROWS
 from meshswarm.api.docker import bodies, endpoint, logs
 from meshswarm.api.docker.specs import container_reading
-from meshswarm.cluster.clients.http_access import MAX_TUNNELS
 from meshswarm.cluster.outbound.children import MAX_MEMORY_BYTES
 from meshswarm.compose.convert import dependencies, ports, project_files
 from meshswarm.compose.convert import stack as convert
@@ -72,6 +70,7 @@ from meshswarm.store.handlers.git import sources, tracking
 from meshswarm.store.handlers.nodes import MAX_DRAIN_S
 from meshswarm.store.handlers.standby import volume_groups
 from meshswarm.store.lookups.backups import UNTIDIED_DAYS
+from tools.references.http_limits import CALLERS
 
 
 @frozen
@@ -343,41 +342,7 @@ LIMITS = {
         ),
         Limit("Terminals on one manager", _number(terminal.MAX_TERMINALS), "No further one opens"),
     ),
-    "Callers over HTTP": (
-        Limit(
-            "Tokens, certificates, links and sessions",
-            f"{credentials.MAX_CREDENTIALS:,}; {credentials.MAX_OF_A_KIND} of each for a client",
-            "The command or the login is refused",
-        ),
-        Limit(
-            "Connections to a manager's port",
-            f"{connections.MAX_CONNECTIONS:,}; {connections.MAX_FROM_ONE_HOST} from one host",
-            "Status 503; 429. A TLS handshake fails",
-        ),
-        Limit(
-            "Connections to a manager's socket", _number(connections.MAX_CONNECTIONS), "Status 503"
-        ),
-        Limit(
-            "Connections of one client through `dashboard`",
-            _number(MAX_TUNNELS),
-            "The next manager is asked",
-        ),
-        Limit(
-            "New connections on the port",
-            f"{1 / connections.ACCEPT_PAUSE_S:.0f} a second",
-            "Further ones wait",
-        ),
-        Limit(
-            "TLS handshakes at the same time",
-            f"{connections.MAX_HANDSHAKES}; {connections.MAX_HANDSHAKES_OF_ONE_HOST} of one host",
-            "Further ones wait",
-        ),
-        Limit(
-            "Time for a TLS handshake", f"{connections.HANDSHAKE_S:g} s", "The connection is closed"
-        ),
-        Limit("Size of the head of a request", _size(MAX_HEAD_BYTES), "Status 400"),
-        Limit("Time to send the head of a request", f"{connections.HEAD_S:g} s", "Status 408"),
-    ),
+    "Callers over HTTP": tuple(Limit(*row) for row in CALLERS),
     "Docker's API": (
         Limit(
             "Size of a request for the swarm; for secrets and configs, after decoding base64",

@@ -5,6 +5,7 @@ RESULT = {
     "token": "`cluster token create`, `client token`: the secret token",
     "command": "`cluster token create`, `client add`: the command for the other machine, a secret",
     "context": "`client add`: the secret line for `context add`, or with `--key` the `client.toml`",
+    "link": "`client invite`, `client add --invite`: the secret link that registers a passkey",
     "public_key": "`client key`: the public half of the new key",
     "standby_by_default": "`cluster defaults`: whether new stacks get `standby: auto`",
     "unlock_key": "`cluster lock`: the key for which restarted managers wait",
