@@ -17,6 +17,7 @@ from meshswarm.model.alert import (
     with_payload,
     words_of,
 )
+from meshswarm.model.mail import mail_route_of
 from meshswarm.store.outcome import Outcome
 from meshswarm.store.topics.alerts import CheckReceiver, PutReceiver, RemoveReceiver
 from meshswarm.store.view import Table
@@ -27,6 +28,8 @@ TEST_S = 3 * DELIVERY_S
 
 def target_of(kind: ReceiverKind, text: str) -> tuple[str, str]:
     """Return what listings show of a URL or command, and what is encrypted. Raises `Invalid`."""
+    if kind is ReceiverKind.MAIL:
+        return mail_route_of(text).shown, text
     if kind is not ReceiverKind.COMMAND:
         return webhook_of(text).shown, text
     words = words_of(text)

@@ -16,6 +16,7 @@ from meshswarm.client import Client
 from meshswarm.features.alerts.decide.firing import TABLES, firing
 from meshswarm.formats.wording import age, first_few
 from meshswarm.model.alert import ON_HOLD, Alert, Notification, Payload, Receiver, ReceiverKind
+from meshswarm.model.mail import FORM
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.wording import instant
 from meshswarm.store.handlers.alerts import MAX_TARGET_BYTES
@@ -42,6 +43,14 @@ def add(
         typer.Option(
             metavar="URL",
             help="Post each message to this URL. With -, read the URL from standard input.",
+        ),
+    ] = None,
+    mail: Annotated[
+        str | None,
+        typer.Option(
+            metavar="URL",
+            help=f"Send each message as a mail, through the server of this URL: `{FORM}`. "
+            "With -, read the URL from standard input.",
         ),
     ] = None,
     command: Annotated[
@@ -77,14 +86,15 @@ def add(
     """
     targets = {
         ReceiverKind.WEBHOOK: webhook,
+        ReceiverKind.MAIL: mail,
         ReceiverKind.COMMAND: command,
         ReceiverKind.HEARTBEAT: heartbeat,
     }
     given = [(kind, text) for kind, text in targets.items() if text is not None]
     if len(given) != 1:
-        raise typer.BadParameter("give either --webhook or --command or --heartbeat")
+        raise typer.BadParameter("give one of --webhook, --mail, --command and --heartbeat")
     if payload is not None and webhook is None:
-        raise typer.BadParameter("--payload needs --webhook; other receivers always get JSON")
+        raise typer.BadParameter("--payload needs --webhook; other receivers have only one form")
     options, (kind, text) = options_of(ctx, output), given[0]
     if text == "-" and command is None:
         text = sys.stdin.buffer.read(2 * MAX_TARGET_BYTES).decode(errors="replace").strip()

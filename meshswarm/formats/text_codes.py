@@ -49,6 +49,7 @@ ENGINE_STOPPED = "the Docker engine stopped "
 UNKNOWN_TABLE = "no table "
 UNKNOWN_METHOD = "`{name:.100}`"
 WEBHOOK_ANSWERED = "the webhook answered {status}"
+MAIL_REFUSED = "the mail server refused the message with {status}"
 NO_CONNECTION = "no connection to {name}: "
 ADD_FAILED, REMOVE_FAILED, LIST_FAILED = "`add` failed: ", "`remove` failed: ", "`list` failed: "
 

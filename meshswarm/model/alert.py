@@ -22,7 +22,7 @@ ON_HOLD = (
 )
 
 DELIVERY_S = 20.0
-"""How long a webhook or command may take for one notification."""
+"""How long a receiver may take for one notification."""
 
 
 class AlertKind(Enum):
@@ -70,6 +70,7 @@ class ReceiverKind(Enum):
     COMMAND = "command"
     HEARTBEAT = "heartbeat"
     """A URL that gets no alerts, but a request each minute while the cluster has a leader."""
+    MAIL = "mail"
 
 
 def alert_key(kind: AlertKind, subject: str) -> str:
@@ -114,12 +115,12 @@ class Alert:
 
 @frozen(kw_only=True)
 class Receiver:
-    """A webhook or command that gets notifications. Admins write it, the leader the test result."""
+    """A webhook, mailbox or command. Admins write the row, and the leader its test result."""
 
     name: str
     kind: ReceiverKind
     shown: str
-    """The part of the target that listings show: the webhook's host, or the command's program."""
+    """The part of the target that listings show: a host, a mail address or a program."""
     sealed: bytes = field(repr=False)
     """The URL, or the words of the command with NUL between them, encrypted like a secret."""
     digest: bytes = field(repr=False)

@@ -9,6 +9,7 @@ from attrs import Factory, evolve, frozen
 
 from meshswarm.errors import Unavailable
 from meshswarm.model.access import Access
+from meshswarm.model.alert import ReceiverKind
 from meshswarm.model.credential import Credential, CredentialKind, Passkey
 from meshswarm.model.entry import EntrySettings
 from meshswarm.model.git import SourceSpec
@@ -111,6 +112,9 @@ NEWS |= News(attributes=dict.fromkeys((HeldVolumes, HoldVolumes), frozenset({"un
 
 # A move merges the parts of a split volume.
 NEWS |= News(attributes=dict.fromkeys((BeginTransfer, VolumeTransfer), frozenset({"merges"})))
+
+# Alerts by mail.
+NEWS |= News(members={ReceiverKind: frozenset({"MAIL"})})
 
 # Daily snapshots.
 NEWS |= News(attributes=dict.fromkeys((KeptSnapshot, KeepSnapshot), frozenset({"is_daily"})))

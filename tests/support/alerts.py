@@ -4,10 +4,16 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from ssl import SSLContext
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
+from pathlib import Path
+from ssl import PROTOCOL_TLS_SERVER, SSLContext
 from typing import Any
 
 from attrs import evolve
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from meshswarm.model.alert import Receiver, ReceiverKind
 from meshswarm.model.file import SecretsKey
@@ -30,6 +36,19 @@ def receiver(name: str, target: bytes = b"url") -> PutReceiver:
 def with_key(view: View) -> View:
     """The view with the key that `receiver` names."""
     return evolve(view, secrets_keys=Map(k=SecretsKey(id="k", sealed_for={}, created_at_ms=0)))
+
+
+def own_certificate(file: Path) -> SSLContext:
+    """Write a self-signed certificate for 127.0.0.1, and return a server's context with it."""
+    key, now, pem = Ed25519PrivateKey.generate(), datetime.now(UTC), serialization.Encoding.PEM
+    name, day = x509.Name.from_rfc4514_string("CN=hook"), timedelta(days=1)
+    draft = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
+    own = x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))])
+    secret = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    file.write_bytes(draft.add_extension(own, False).sign(key, None).public_bytes(pem) + secret)
+    tls = SSLContext(PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(file)
+    return tls
 
 
 class Hook:

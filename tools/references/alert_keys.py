@@ -12,8 +12,8 @@ SECTIONS = (
         "`alert ls`",
         keys_of(alerts.receiver_row),
         {
-            "kind": "`webhook`, `command` or `heartbeat`",
-            "target": "The webhook's scheme and host, or the command's program",
+            "kind": "`webhook`, `mail`, `command` or `heartbeat`",
+            "target": "A URL's scheme and host, a mail's recipient and server, or a program",
             "delivered_at": "When it last accepted a message, or began to accept heartbeats",
             "waiting": "Number of messages that it has not accepted yet",
             "error": "Why the first of these messages, or the last heartbeat, has failed",

@@ -5,16 +5,10 @@ import json
 import os
 import shlex
 import socket
-import ssl
 from contextlib import asynccontextmanager
-from datetime import UTC, datetime, timedelta
-from ipaddress import ip_address
 
 import pytest
 from attrs import evolve
-from cryptography import x509
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from meshswarm.cluster.outbound import command
 from meshswarm.cluster.outbound.http_client import post
@@ -30,7 +24,7 @@ from meshswarm.model.node import NodeDescription, NodeRole
 from meshswarm.store.commands import RegisterNode
 from meshswarm.store.topics.backups import PutBackupPlan
 from meshswarm.store.topics.nodes import ForgetNode
-from tests.support.alerts import BUSY, OK, webhook
+from tests.support.alerts import BUSY, OK, own_certificate, webhook
 from tests.support.managers import OPS_PEER, managers, until
 
 WORKER = RegisterNode(
@@ -267,16 +261,7 @@ async def test_a_webhook_gets_one_request_and_only_its_status_is_kept(answer, er
 
 
 async def test_a_webhook_with_tls_needs_a_trusted_certificate(tmp_path, monkeypatch):
-    key, now, pem = Ed25519PrivateKey.generate(), datetime.now(UTC), serialization.Encoding.PEM
-    name, day = x509.Name.from_rfc4514_string("CN=hook"), timedelta(days=1)
-    draft = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
-    own = x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))])
-    secret = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    file = tmp_path / "hook.pem"
-    file.write_bytes(draft.add_extension(own, False).sign(key, None).public_bytes(pem) + secret)
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(file)
-    async with webhook(tls) as hook:
+    async with webhook(own_certificate(file := tmp_path / "hook.pem")) as hook:
         assert "certificate is not trusted" in await post(webhook_of(hook.url), b"1")
         monkeypatch.setenv("SSL_CERT_FILE", str(file))
         assert ("", [2]) == (await post(webhook_of(hook.url), b"2"), hook.bodies)

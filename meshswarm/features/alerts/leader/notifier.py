@@ -21,7 +21,7 @@ from meshswarm.features.alerts.leader.documents import (
     notification_json,
     refusal_json,
 )
-from meshswarm.formats.text_codes import WEBHOOK_ANSWERED
+from meshswarm.formats.text_codes import MAIL_REFUSED, WEBHOOK_ANSWERED
 from meshswarm.model.alert import (
     DELIVERY_S,
     SEALED_RECEIVER,
@@ -31,6 +31,7 @@ from meshswarm.model.alert import (
     ReceiverKind,
     webhook_of,
 )
+from meshswarm.model.mail import mail_route_of
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.handlers.alerts import MAX_TEXT
 from meshswarm.store.lookups.alerts import queue_of
@@ -38,6 +39,7 @@ from meshswarm.store.lookups.backups import is_held
 from meshswarm.store.topics.alerts import RecordDelivery
 from meshswarm.store.view import Table, View
 lazy from meshswarm.cluster.outbound.http_client import post
+lazy from meshswarm.cluster.outbound.smtp_client import send_mail
 
 log = logging.getLogger("meshswarm.alerts")
 
@@ -53,8 +55,14 @@ DUE_S = 1.0
 RETRY_MS, MAX_RETRY_MS = 5_000, 600_000
 """The pause after the first failed attempt. It doubles up to the maximum."""
 
-REFUSALS = frozenset(WEBHOOK_ANSWERED.format(status=status) for status in (400, 403, 413, 422))
+REFUSALS = frozenset(
+    [WEBHOOK_ANSWERED.format(status=status) for status in (400, 403, 413, 422)]
+    + [MAIL_REFUSED.format(status=status) for status in (550, 552, 554)]
+)
 """The errors that the content of a message can cause."""
+
+PLAIN_TEXT = Payload.NTFY
+"""The payload that has the lines of a message and nothing else."""
 
 MAX_REFUSALS = 3
 """The attempt from which a refused notification is replaced by a short message."""
@@ -195,6 +203,8 @@ class Notifier:
             async with asyncio.timeout(DELIVERY_S):
                 if receiver.kind is ReceiverKind.COMMAND:
                     return await command.run(target.split("\0"), body_for(Payload.JSON))
+                if receiver.kind is ReceiverKind.MAIL:
+                    return await send_mail(mail_route_of(target), body_for(PLAIN_TEXT).decode())
                 webhook = webhook_of(target)
                 return await post(webhook, body_for(webhook.payload))
         except TimeoutError:
