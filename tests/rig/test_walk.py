@@ -62,6 +62,7 @@ FOUND = {
     "run --rm -T {web} facts 7; stop; logs {db}; run --rm -T {db} facts; down -v {db}",
     "data returns": "edit has_standby; move-in; backup run; edit has_second_volume; up -d; "
     "rollback --with-data; down -v; backup ls {db}",
+    "one run at the move in": "edit has_standby; edit has_migration; move-in",
     "unnamed data stays": "edit has_named_volume; move-in; stop; start; restart",
 }
 

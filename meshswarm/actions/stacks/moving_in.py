@@ -180,6 +180,8 @@ async def move_in(
         first = tell if plain == loaded.spec else partial(_without_notices, tell)
         await deploy(client, evolve(loaded, spec=plain), choices, wait_s=wait_s, tell=first)
     if plain != loaded.spec:
+        # The first deploy has started every service, and a one-shot service must not run twice.
+        choices = evolve(choices, starts_ended=False, recreated=())
         await deploy(client, loaded, choices, wait_s=wait_s, tell=tell)
 
 
