@@ -6,6 +6,8 @@ from collections.abc import Iterable, Sequence
 
 from attrs import evolve, frozen
 
+from meshswarm.actions.previews import policies
+from meshswarm.actions.previews.policies import NO_CHANGE, PolicyChange, changed_policy
 from meshswarm.client import Client
 from meshswarm.cluster.clients.http_access import END, PUT, SIGN
 from meshswarm.compose.stack_name import STACK_NAME, STACK_NAME_RULE
@@ -101,19 +103,25 @@ async def add_client(
     role: AccessRole,
     stacks: list[str],
     powers: Sequence[str] = (),
+    previews: PolicyChange = NO_CHANGE,
 ) -> AddedClient:
     """Add the client, or change the rights of a present one with this key."""
+    patterns = sorted({stack for stack in stacks if stack.endswith("*")})
+    if len(patterns) > 1:
+        raise Invalid("a client can have only one pattern of stacks")
     for stack in stacks:
-        if not STACK_NAME.fullmatch(stack):
+        if stack not in patterns and not STACK_NAME.fullmatch(stack):
             raise Invalid(
                 f"`{stack:.80}` is not a valid stack name: it {STACK_NAME_RULE}",
-                hint="patterns are not supported, so repeat --stack for each stack",
+                hint="repeat --stack for each stack; only previews have a pattern, such as 'pr-*'",
             )
     managers = [
         ManagerRow(name=manager.name, address=manager.address, public_key=manager.public_key)
         for manager in await client.managers()
     ]
-    clients = present_clients(await client.read(Table.MEMBERS))
+    view = await client.read(Table.MEMBERS, *policies.TABLES)
+    policy = changed_policy(view, None, patterns[0][:-1] if patterns else None, previews)
+    clients = present_clients(view)
     present = clients.get(name)
     if present is not None and present.public_key != public_key:
         raise Conflict(
@@ -124,7 +132,9 @@ async def add_client(
             f"'{present.public_key.decode()}'`",
         )
     granted = checked_grants(powers)
-    access = Access(role=role, stacks=tuple(stacks), hides_others=bool(stacks), powers=granted)
+    access = Access(
+        role=role, stacks=tuple(stacks), hides_others=bool(stacks), powers=granted, previews=policy
+    )
     if present is not None:
         clients[name] = evolve(present, access=access)
         _refuse_without_admin(clients.values())

@@ -7,8 +7,16 @@ from typing import Annotated
 import typer
 
 from meshswarm.actions.clients import add_client, present_clients, revoke_clients
+from meshswarm.actions.previews.policies import PolicyChange
+from meshswarm.cli.client_logins import certificate, credentials, invite, logout, token
 from meshswarm.cli.contexts.connection import ask, cluster_used
-from meshswarm.cli.terminal import whole_file
+from meshswarm.cli.previews import (
+    PreviewData,
+    PreviewDomain,
+    PreviewIdle,
+    PreviewInternet,
+    PreviewLimit,
+)
 from meshswarm.cli.terminal.complete import complete_client, complete_stack
 from meshswarm.cli.terminal.listing import Filters, Watch, show_list
 from meshswarm.cli.terminal.messages import say
@@ -16,215 +24,19 @@ from meshswarm.cli.terminal.options import Output, options_of
 from meshswarm.cli.terminal.output import Column, Listing, Row, show, show_result
 from meshswarm.cli.terminal.rows import effects
 from meshswarm.client import Client
-from meshswarm.cluster.clients.needs import TABLE_NEEDS
-from meshswarm.compose.attributes import parse_text
 from meshswarm.contexts.line import PortableContext, line_of
 from meshswarm.contexts.named import context_text
-from meshswarm.errors import MeshswarmError, NotFound
-from meshswarm.formats.wording import age
-from meshswarm.ids import NodeId
+from meshswarm.formats.wording import age, seconds
 from meshswarm.mesh import keys
-from meshswarm.model.access import Access, AccessRole, check_role
-from meshswarm.model.credential import INVITATION_MS, Credential
-from meshswarm.model.member import Member, MemberRole
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.member import Member
 from meshswarm.model.powers import GRANTS
+from meshswarm.model.preview import PreviewPolicy
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.reports.wording import instant
 from meshswarm.settings import ClientRow
-from meshswarm.store.handlers.credentials import holder_of
 from meshswarm.store.view import Table, View
-lazy from meshswarm.actions.clients import end, id_of, new_certificate, new_token
 lazy from meshswarm.actions.dashboard import dashboard_url
-lazy from meshswarm.actions.dashboard import invite as new_invitation
-lazy from meshswarm.cli.services.update import spec_edits
-
-# --- logins over HTTP: `invite`, `token`, `certificate`, `credentials` and `logout` ---------------
-
-Name = Annotated[
-    str,
-    typer.Argument(
-        metavar="NAME",
-        help="The name of the client. Only admins can name another client than their own.",
-        autocompletion=complete_client,
-    ),
-]
-Expires = Annotated[
-    str,
-    typer.Option(
-        "--expires",
-        metavar="DURATION",
-        help="How long it is valid, such as 12h or 90d; `never` for no end.",
-    ),
-]
-
-
-def invite(ctx: typer.Context, name: Name, output: Output = None) -> None:
-    """Print a link with which a client creates a passkey for the dashboard.
-
-    The link works once, within 24 hours, and replaces the client's unused one. The dashboard needs
-    an address first: `meshswarm dashboard --publish HOST`.
-
-    Example: `meshswarm client invite anna`
-    """
-
-    async def made(client: Client) -> str:
-        return await new_invitation(client, await _member_id(client, name))
-
-    link = ask(options_of(ctx, None), made)
-    say(
-        f"Send this link to {name} alone. It works once, within {INVITATION_MS // 3_600_000} hours:"
-    )
-    show_result(options_of(ctx, output), {"link": link}, link)
-
-
-def token(
-    ctx: typer.Context, name: Name, expires: Expires = "never", output: Output = None
-) -> None:
-    """Print a token that logs a program in over HTTP.
-
-    The token is a secret, which is kept nowhere else. It has the client's role on every manager.
-
-    Example: `meshswarm client token prometheus > /etc/prometheus/meshswarm.token`
-    """
-    lifetime_ms = _lifetime_ms(expires)
-
-    async def made(client: Client) -> str:
-        return await new_token(client, await _member_id(client, name), lifetime_ms)
-
-    secret = ask(options_of(ctx, None), made)
-    say(f"The token is not shown again. To end it: meshswarm client logout {name} {id_of(secret)}")
-    show_result(options_of(ctx, output), {"id": id_of(secret), "token": secret}, secret)
-
-
-def certificate(
-    ctx: typer.Context,
-    name: Name,
-    folder: Annotated[
-        Path,
-        typer.Argument(metavar="DIR", help="The folder for the files. It is created if necessary."),
-    ],
-    expires: Expires = "never",
-    force: Annotated[
-        bool, typer.Option("--force", help="Replace files that are in the folder already.")
-    ] = False,
-    output: Output = None,
-) -> None:
-    """Write the files with which Docker's tools log in.
-
-    They are ca.pem, cert.pem and key.pem. Name their folder in DOCKER_CERT_PATH. key.pem is a
-    secret, which is kept nowhere else.
-
-    Example: `meshswarm client certificate anna ~/.docker/shop`
-    """
-    lifetime_ms = _lifetime_ms(expires)
-    for file in ("ca.pem", "cert.pem", "key.pem"):
-        whole_file.check_target(folder / file, force=force)
-
-    async def made(client: Client) -> tuple[str, dict[str, bytes]]:
-        member_id = await _member_id(client, name)
-        try:
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        except OSError as error:
-            raise MeshswarmError(f"cannot write: {error.strerror}", where=str(folder)) from error
-        return await new_certificate(client, member_id, name, lifetime_ms)
-
-    made_id, files = ask(options_of(ctx, None), made)
-    for file, content in files.items():
-        with whole_file.written(folder / file) as target:
-            target.write(content)
-    say(f"Wrote {', '.join(files)}. To end them: meshswarm client logout {name} {made_id}")
-    show_result(options_of(ctx, output), {"id": made_id})
-
-
-def credentials(
-    ctx: typer.Context, filters: Filters = None, watch: Watch = False, output: Output = None
-) -> None:
-    """List tokens, certificates, passkeys, links and browser sessions.
-
-    Example: `meshswarm client credentials --filter client=anna`
-    """
-    columns = (
-        Column("ID", "id", is_kept=True),
-        Column("CLIENT", "client", is_kept=True),
-        Column("KIND", "kind", is_kept=True),
-        Column("EXPIRES IN", lambda row: row["expires_in"] or "never"),
-        Column("AGE", "age"),
-    )
-
-    async def make(client: Client, view: View) -> Listing:
-        if (me := view.members.get(client.member_id)) is not None:  # or the table is left out
-            check_role(me.name, me.access, TABLE_NEEDS[Table.CREDENTIALS])
-        now = now_ms()
-        rows = [
-            credential_row(credential, holder.name, now)
-            for credential in sorted(
-                view.credentials.values(),
-                key=lambda credential: (credential.since_ms, credential.id),
-            )
-            if (holder := holder_of(view, credential, now)) is not None
-        ]
-        empty = "no client can log in over HTTP; `meshswarm client token NAME` changes that"
-        return Listing(columns=columns, rows=rows, name_key="id", if_empty=empty)
-
-    tables = (Table.MEMBERS, Table.CREDENTIALS)
-    show_list(options_of(ctx, output), tables, make, filters=filters, watch=watch)
-
-
-def credential_row(credential: Credential, client: str, now_ms: int) -> Row:
-    """Return a credential for programs."""
-    ends_ms = credential.expires_at_ms
-    return {
-        "id": credential.id,
-        "client": client,
-        "kind": credential.kind.value,
-        "expires_at": instant(ends_ms or 0),
-        "expires_in": None if ends_ms is None else age(now_ms, ends_ms),
-        "created_at": instant(credential.since_ms),
-        "age": age(credential.since_ms, now_ms),
-    }
-
-
-def logout(
-    ctx: typer.Context,
-    name: Name,
-    ids: Annotated[
-        list[str] | None,
-        typer.Argument(
-            metavar="[ID]...",
-            help="The credentials to end, as `meshswarm client credentials` lists them.",
-            show_default="all browser sessions and links",
-        ),
-    ] = None,
-    output: Output = None,
-) -> None:
-    """End tokens, certificates, passkeys or sessions of a client. The client keeps its key.
-
-    Open requests that use them end within a second.
-
-    Example: `meshswarm client logout anna`
-    """
-
-    async def ended(client: Client) -> list[tuple[str, str]]:
-        return await end(client, await _member_id(client, name), ids or ())
-
-    options = options_of(ctx, output)
-    show(options, effects(ask(options, ended)))
-
-
-def _lifetime_ms(expires: str) -> int | None:
-    if expires == "never":
-        return None
-    return round(1_000 * spec_edits.parsed(parse_text.duration, expires, "--expires"))
-
-
-async def _member_id(client: Client, name: str) -> NodeId:
-    for member in (await client.read(Table.MEMBERS)).members.values():
-        if member.name == name and member.role is MemberRole.CLIENT and not member.is_removed:
-            return member.id
-    raise NotFound(f"there is no client {name}", hint=f"meshswarm client add {name} --role view")
-
-
-# --- clients and their keys -----------------------------------------------------------------------
 
 app = typer.Typer(no_args_is_help=True, help="Manage who may use the cluster.")
 
@@ -244,7 +56,7 @@ Stacks = Annotated[
         "--stack",
         metavar="STACK",
         help="Let the client read and change only this stack, with the role `deploy`. Repeat "
-        "the option for several.",
+        "the option for several. A pattern such as 'pr-*' allows previews with such names.",
         autocompletion=complete_stack,
     ),
 ]
@@ -255,6 +67,12 @@ Powers = Annotated[
         metavar="POWER",
         help="With --stack, grant the client this power over hosts, with which it can reach "
         f"other stacks too: {', '.join(GRANTS)}. Repeat the option for several.",
+    ),
+]
+NewName = Annotated[
+    str,
+    typer.Argument(
+        metavar="NAME", help="The name of the client, which `meshswarm cluster log` shows."
     ),
 ]
 PublicKey = Annotated[
@@ -284,12 +102,7 @@ HideOthers = Annotated[
 @app.command("add")
 def add(
     ctx: typer.Context,
-    name: Annotated[
-        str,
-        typer.Argument(
-            metavar="NAME", help="The name of the client, which `meshswarm cluster log` shows."
-        ),
-    ],
+    name: NewName,
     role: Role = None,
     stacks: Stacks = None,
     powers: Powers = None,
@@ -297,6 +110,11 @@ def add(
     is_invited: Invite = False,
     output: Output = None,
     hide_others: HideOthers = False,
+    preview_domain: PreviewDomain = None,
+    preview_data: PreviewData = None,
+    preview_limit: PreviewLimit = None,
+    preview_idle: PreviewIdle = None,
+    preview_internet: PreviewInternet = None,
 ) -> None:
     """Add a client, and print the command that gives it access.
 
@@ -309,19 +127,21 @@ def add(
     Example: `meshswarm client add anna --role deploy --stack shop`
     """
     options = options_of(ctx, output)
-    if role is None and not stacks:
-        raise typer.BadParameter(
-            "give the client a role (view, deploy or admin), or limit it with --stack STACK",
-            param_hint="--role",
-        )
-    if (powers or hide_others) and not stacks:
-        option = "--allow" if powers else "--hide-others"
-        raise typer.BadParameter("it needs --stack", param_hint=option)
+    _check_rights(role, stacks, "--allow" if powers else "--hide-others" if hide_others else "")
     _check(name, key)
     pair = keys.generate() if key is None else None
     public_key = pair.public if pair is not None else (key or "").encode()
     role = role or AccessRole.DEPLOY
-    put = partial(add_client, role=role, stacks=stacks or [], powers=powers or [])
+    previews = PolicyChange(
+        domain=preview_domain,
+        data_of=preview_data,
+        limit=preview_limit,
+        idle_s=preview_idle,
+        has_internet=preview_internet,
+    )
+    put = partial(
+        add_client, role=role, stacks=stacks or [], powers=powers or [], previews=previews
+    )
     if is_invited:
         ask(options, dashboard_url)  # without an address, no client is added
         ask(options, lambda client: put(client, name, public_key))
@@ -348,6 +168,17 @@ def add(
     show_result(options, {"context": line_of(whole), "command": command}, command)
 
 
+def _check_rights(role: AccessRole | None, stacks: list[str] | None, needs_stack: str) -> None:
+    """Refuse a client without rights, and the option `needs_stack` for one without stacks."""
+    if role is None and not stacks:
+        raise typer.BadParameter(
+            "give the client a role (view, deploy or admin), or limit it with --stack STACK",
+            param_hint="--role",
+        )
+    if needs_stack and not stacks:
+        raise typer.BadParameter("it needs --stack", param_hint=needs_stack)
+
+
 def _changes(before: Access, after: Access) -> str:
     """Return the rights that differ, such as `powers none -> bind`; empty if none do."""
     old, new = _rights(before), _rights(after)
@@ -360,7 +191,14 @@ def _rights(access: Access) -> dict[str, str]:
         "role": access.role.value,
         "stacks": ", ".join(sorted(access.stacks)) or "all",
         "powers": "all" if has_all else ", ".join(sorted(access.powers)) or "none",
+        "previews": _in_words(access.previews) if access.previews else "none",
     }
+
+
+def _in_words(policy: PreviewPolicy) -> str:
+    data = f"the data of {policy.data_of}" if policy.data_of else "no data"
+    way_out = "internet" if policy.has_internet else "no internet"
+    return f"{policy.limit} at {policy.domain} for {seconds(policy.idle_s)}, {data}, {way_out}"
 
 
 def _check(name: str, key: str | None) -> None:

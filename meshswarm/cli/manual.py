@@ -68,7 +68,7 @@ PARTS = {
         "troubleshooting",
         "upgrade-notes",
     ),
-    "Automation": ("git", "ci", "python", "from-swarm", "docker-api", "node-autoscale"),
+    "Automation": ("git", "previews", "ci", "python", "from-swarm", "docker-api", "node-autoscale"),
     "Look-up": (
         "contents",
         "commands",

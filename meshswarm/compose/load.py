@@ -177,6 +177,7 @@ def resolved(
         directory=project.directory,
         name=name,
         left_out=left_out,
+        is_preview=bool(project.preview_host),
     )
 
 
@@ -220,13 +221,13 @@ def _rolls_back(root: Section) -> bool:
 def _withheld(project: Project, root: Section, read: Read, look: Look) -> WithheldFiles | None:
     """Return the files that this stack must not get, after reporting the places that name one.
 
-    Return None unless the project has env files, and is another stack than its folder's default.
+    Return None unless the project is a preview, or has env files and another name than by default.
     """
-    if not project.env_files:
+    if not (project.env_files or project.preview_host):
         return None
     # Errors of the default stack do not concern this one.
     trees = [resolved(other, read, Report("")) for other in default_projects(project, read)]
-    if (owner := trees[0][1].name) == root.cursor.session.name:
+    if (owner := trees[0][1].name) == root.cursor.session.name and not project.preview_host:
         return None
     sections = (
         value_types.section(Cursor(node=tree, line=tree.line, path="", pattern="", session=session))

@@ -61,6 +61,14 @@ class Project:
     profiles: tuple[str, ...] = ()
     found_from: str | None = None
     """The working folder, if its `.env` wins over that of the project, as in Compose."""
+    preview_host: str = ""
+    """The host name of a preview. A preview reads neither `.env` nor the sources of secrets."""
+
+    @property
+    def variable_files(self) -> tuple[str, ...]:
+        """Return the absolute paths of the files from which variables are read, if they exist."""
+        usual = "preview.env" if self.preview_host else ".env"
+        return self.env_files or (posixpath.join(self.directory, usual),)
 
 
 def find(asked: Asked, *, here: str, environment: Mapping[str, str], read: Read) -> Project:
@@ -98,9 +106,12 @@ def variables_of(
     if project.found_from is not None:
         nearer = evolve(project, directory=project.found_from, found_from=None)
         project = evolve(project, environment=variables_of(nearer, read, report, decrypt).values)
+    if project.preview_host:
+        own = {**project.environment, "PREVIEW_HOST": project.preview_host}
+        project = evolve(project, environment=own)
     outer = Variables(project.environment, Budget(), decrypt)
     found: dict[str, str] = {}
-    for path in project.env_files or (posixpath.join(project.directory, ".env"),):
+    for path in project.variable_files:
         shown = posixpath.relpath(path, project.directory)
         try:
             data = read(path)

@@ -93,7 +93,9 @@ def default_projects(project: Project, read: Read) -> list[Project]:
     The project that a plain `up` finds in the folder comes first, since it may have other files.
     """
     environment = {key: value for key, value in project.environment.items() if key not in _CHOOSING}
-    same = evolve(project, environment=environment, name=None, env_files=(), profiles=(ALL,))
+    same = evolve(
+        project, environment=environment, name=None, env_files=(), profiles=(ALL,), preview_host=""
+    )
     try:
         found = find(
             Asked(profiles=(ALL,)), here=project.directory, environment=environment, read=read
@@ -111,7 +113,9 @@ class WithheldFiles:
     ) -> None:
         self._look, self._directory = look, project.directory
         theirs = self._real(path for other in defaults for path, _ in _private_files(other))
-        theirs -= self._real(path for path, place in _private_files(root) if not _forgotten(place))
+        if not project.preview_host:  # a preview shares none of them
+            own = (path for path, place in _private_files(root) if not _forgotten(place))
+            theirs -= self._real(own)
         theirs |= self._real([posixpath.join(project.directory, ".env")])
         self.paths = frozenset(theirs - self._real(project.env_files))
         self.left_out: set[str] = set()
@@ -144,7 +148,8 @@ class WithheldFiles:
 
     def refuse_uses(self, root: Section, owner: str) -> None:
         """Report each place that names a withheld file. `owner` is the default stack."""
-        for path, place in (*_private_files(root), *_files_of(root, "configs"), *_mounted(root)):
+        private = _env_files(root) if root.cursor.session.is_preview else _private_files(root)
+        for path, place in (*private, *_files_of(root, "configs"), *_mounted(root)):
             if self._real([path]) & self.paths:
                 shown = posixpath.relpath(path, self._directory)
                 way = f"write `${{NAME:-./{shown}}}`, and set NAME in this stack's env file"
@@ -182,9 +187,13 @@ def _services(root: Section) -> tuple[Section, ...]:
 
 def _private_files(root: Section) -> Iterator[tuple[str, Cursor]]:
     """Yield the files with variables or secrets, each with its place."""
+    yield from _env_files(root)
+    yield from _files_of(root, "secrets")
+
+
+def _env_files(root: Section) -> Iterator[tuple[str, Cursor]]:
     for service in _services(root):
         yield from ((file.path, file.cursor) for file in service.get("env_file", ()))
-    yield from _files_of(root, "secrets")
 
 
 def _files_of(root: Section, key: str) -> Iterator[tuple[str, Cursor]]:

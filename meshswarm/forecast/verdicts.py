@@ -32,7 +32,7 @@ from meshswarm.model.volume import LostNode
 from meshswarm.model.volume_group import PROTECTION, CopyState, Protection, VolumeGroup
 from meshswarm.reports.problems.managers import broken_links, needed_managers
 from meshswarm.reports.verdict import MOST_NAMED, Caveat, Gap, Survival, Verdict
-from meshswarm.store.lookups.backups import is_trial
+from meshswarm.store.lookups.backups import is_disposable
 from meshswarm.store.lookups.group_prospects import whole_copies
 from meshswarm.store.lookups.volume_groups import (
     is_bearable,
@@ -150,7 +150,7 @@ def _stacks(view: View, only: Collection[str] | None) -> dict[str, list[Service]
     for service in sorted(view.services.values(), key=lambda x: (x.spec.stack or "", x.spec.name)):
         spec = service.spec
         is_meant = (spec.replicas or spec.mode.is_global) and not (
-            spec.mode.is_job or is_trial(service)
+            spec.mode.is_job or is_disposable(spec)
         )
         if spec.stack and is_meant and (only is None or spec.stack in only):
             found.setdefault(spec.stack, []).append(service)

@@ -5,6 +5,7 @@ from enum import Enum
 from attrs import frozen
 
 from meshswarm.errors import Denied
+from meshswarm.model.preview import PreviewPolicy
 
 
 class AccessRole(Enum):
@@ -36,6 +37,8 @@ class Access:
     """Makes managers of release 0.6 hide the other stacks. Later ones go by `stacks` alone."""
     powers: tuple[str, ...] = ()
     """The powers over hosts that an admin has granted a client with `stacks`, or a git source."""
+    previews: PreviewPolicy | None = None
+    """The previews that the client may have. Their pattern, such as `pr-*`, is among `stacks`."""
 
 
 @frozen

@@ -11,8 +11,11 @@ from attrs import Factory, field, frozen
 from attrs.validators import and_, ge, le, matches_re
 
 from meshswarm.ids import NodeId, Version
+from meshswarm.model.oom_scores import EXPENDABLE
 from meshswarm.model.postgres import Goal, Recovery
+from meshswarm.model.preview import Preview
 from meshswarm.model.service import ServiceSpec
+from meshswarm.model.volume_transfer import staged_name
 
 PLAN = "plan"
 """The key of the only plan."""
@@ -45,6 +48,14 @@ REPLACED_DAYS = 30
 
 OPEN_MS = 60_000
 """How long a copy stays open after its client last renewed it."""
+
+LOWEST_PRIORITY = -(2**31)
+
+LEAST_SHARES = 2
+"""The lowest weight of a container among those that compete for the CPUs."""
+
+YIELDING = {"oom_score_adj": EXPENDABLE, "oom_kill_disable": False, "cpu_shares": LEAST_SHARES}
+"""The options with which a container on a copy leaves memory and CPUs to all others."""
 
 _AMOUNT = and_(ge(0), le(MAX_KEEP))
 
@@ -251,6 +262,8 @@ class Opening:
     remark: str = ""
     """The facts about the trial that the user must know."""
     rehearsal: Rehearsal | None = None
+    preview: Preview | None = None
+    """Set if `stack` itself runs on the data. Its rehearsal then has no services."""
 
 
 class RestorePhase(Enum):
@@ -339,6 +352,15 @@ class Restore:
         return self.opening.rehearsal if self.opening else None
 
     @property
+    def preview(self) -> Preview | None:
+        """Return the preview that runs on the data, if this is one."""
+        return self.opening.preview if self.opening else None
+
+    def staged(self, name: str) -> str:
+        """Return the volume or path that this attempt fills. A preview's volumes are its own."""
+        return name if self.preview else staged_name(self.folders.get(name, name), self.staging)
+
+    @property
     def is_blank(self) -> bool:
         """Return whether this is the rehearsal of a stack that has no data to copy."""
         return self.rehearsal is not None and not self.parts
@@ -347,7 +369,7 @@ class Restore:
     def work(self) -> str:
         """Return the noun for this kind of work."""
         if self.rehearsal is not None:
-            return "rehearsal"
+            return "preview" if self.preview else "rehearsal"
         return "drill" if self.is_drill else "opening" if self.opening else "restore"
 
     def source_of(self, name: str) -> str:

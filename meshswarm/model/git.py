@@ -9,6 +9,7 @@ from meshswarm.errors import MeshswarmError
 from meshswarm.formats.text_codes import HARMS_DATABASE, LEAVES_DATA, OF_STACK
 from meshswarm.ids import Version
 from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.preview import PreviewPolicy
 
 SEALED_LOGIN = "git login"
 """The name under which the logins of sources are sealed. No secret may have it."""
@@ -96,6 +97,8 @@ class Folder:
     """A folder or a Compose file, relative to the top of the repository; `.` for the top."""
     is_named: bool = False
     """Whether a user has chosen the stack's name. If not, the file may not give another name."""
+    preview_host: str = ""
+    """The first host name of the stack, if it is a preview."""
 
 
 @frozen(kw_only=True)
@@ -116,6 +119,11 @@ class SourceSpec:
     """The node that builds images; empty for one that the leader chooses."""
     has_own_key: bool = False
     """Whether SOPS files are opened with a key of this source, and not with the cluster's."""
+    previews: PreviewPolicy | None = None
+    preview_branches: str = ""
+    """With `previews`, the pattern of the branches that get one, as in a shell."""
+    branch_of: str = ""
+    """The source for whose preview the cluster has made this source; empty if a user has."""
 
 
 @frozen(kw_only=True)
@@ -143,6 +151,12 @@ class GitSource:
     trouble: str = ""
     """Why the repository cannot be read; empty if it can."""
     trouble_since_ms: int = 0
+    branches: Mapping[str, str] | None = None
+    """The last commit of each branch that has had its turn for a preview; None before any list."""
+    waiting: Mapping[str, str] = Factory(dict)
+    """Why each other matching branch has no preview yet."""
+    listed: int = 0
+    """The log index at which a list of branches last changed `branches` or `waiting`."""
     events: tuple[GitEvent, ...] = ()
     version: Version = Version(0)
 

@@ -15,6 +15,7 @@ from attrs import evolve, frozen
 from meshswarm.ids import ServiceId
 from meshswarm.model.entry import CHALLENGE_PORT, DASHBOARD_PORT, ENTRY
 from meshswarm.model.network import (
+    CLOSED,
     NODES,
     STANDBY_PORT,
     TRIAL_NETWORK,
@@ -344,12 +345,21 @@ def _trials(outlook: Outlook) -> Iterator[str]:
     networks = (
         network for _, network in sorted(outlook.routes.networks.items()) if network.internal
     )
-    if bridges := [
-        f'"{bridge_of(network)}"' for network in networks if TRIAL_NETWORK.fullmatch(network.name)
-    ]:
-        to_host = f"iifname {_listed(bridges)} ct state new fib daddr type local {_TRANSPORT}"
-        rule = f"{to_host} th dport != {_listed((53, DNS_PORT))} drop"
-        yield _chain("guard_trials", _hook("filter", "prerouting", -160), rule)
+    bridges = [
+        f'"{bridge_of(network)}"'
+        for network in networks
+        if TRIAL_NETWORK.fullmatch(network.name) or network.name.endswith(CLOSED)
+    ]
+    routed = [  # a preview with a route is in the entry's network too
+        task.addresses[ENTRY]
+        for task in outlook.members.get(ENTRY, ())
+        if any(name.endswith(CLOSED) for name in task.addresses)
+    ]
+    senders = [f"iifname {_listed(bridges)}"] if bridges else []
+    senders += [f"ip saddr {_listed(routed)}"] if routed else []
+    to_host = f"ct state new fib daddr type local {_TRANSPORT}"
+    if rules := [f"{x} {to_host} th dport != {_listed((53, DNS_PORT))} drop" for x in senders]:
+        yield _chain("guard_trials", _hook("filter", "prerouting", -160), *rules)
 
 
 def _guards(outlook: Outlook) -> Iterator[str]:

@@ -184,7 +184,7 @@ def hold_line(by: str) -> str:
 
 
 def source_remarks(view: View, source: GitSource, now_ms: int) -> list[Remark]:
-    """Return why the source gets no new commits; nothing if it does."""
+    """Return why the source gets no new commits, or its branches no previews."""
     name = source.name
     if source.is_paused:
         return [Remark(f"git source {name} is paused", f"meshswarm git resume {name}")]
@@ -192,7 +192,10 @@ def source_remarks(view: View, source: GitSource, now_ms: int) -> list[Remark]:
         text = f"git source {name} waits, because this restored cluster is on hold"
         return [Remark(text, "to end the hold: meshswarm backup resume")]
     if not source.trouble:
-        return []
+        return [
+            Remark(f"the branch {branch} waits for a preview", reason=why)
+            for branch, why in sorted(source.waiting.items())[:5]
+        ]
     what = (
         "unreadable" if source.is_unreadable else f"unable to load {listed(source.unread, most=5)}"
     )
@@ -257,12 +260,14 @@ def _lacks_an_image(view: View, stack: GitStack) -> bool:
 
 
 def troubles(view: View, now_ms: int) -> Iterator[tuple[str, Remark]]:
-    """Yield the name and the first trouble of each source and stack that has one."""
+    """Yield the name and the first trouble of each source and stack, except for previews."""
+    previews = {name for name, source in view.git_sources.items() if source.spec.branch_of}
     for name, source in sorted(view.git_sources.items()):
-        for remark in source_remarks(view, source, now_ms):
+        for remark in () if name in previews else source_remarks(view, source, now_ms):
             if remark.is_trouble:
                 yield name, Remark(remark.summary, f"meshswarm git inspect {name}", is_trouble=True)
-    for name, stack in sorted(view.git_stacks.items()):
+    for name in sorted(view.git_stacks.keys() - previews):
+        stack = view.git_stacks[name]
         if found := [
             remark.summary for remark in stack_remarks(view, stack, now_ms) if remark.is_trouble
         ]:

@@ -25,6 +25,7 @@ from meshswarm.store.command_registry import REGISTRY
 from meshswarm.store.command_text import in_words
 from meshswarm.store.commands import Batch, Command, Group, Simple
 from meshswarm.store.guards.powers import check_powers, needs_grants, powers_in
+from meshswarm.store.guards.previews import check_previews
 from meshswarm.store.guards.restores import check_restore, stack_of_trial, used_by_restore
 from meshswarm.store.guards.specs import SpecGuard, stacks_in_manifest, stacks_in_mounts
 from meshswarm.store.handlers.files import services_using
@@ -32,6 +33,7 @@ from meshswarm.store.handlers.passkeys import dashboard_host
 from meshswarm.store.handlers.volumes import bound_by
 from meshswarm.store.lookups.backups import spec_named
 from meshswarm.store.lookups.owners import NETWORK, STACK_LABEL, VOLUME, Owners, uses_of
+from meshswarm.store.lookups.previews import preview_named, with_previews
 from meshswarm.store.lookups.stack_revisions import (
     last_succeeded,
     restored_spec,
@@ -44,7 +46,7 @@ from meshswarm.store.topics import docker_objects as docker_commands
 from meshswarm.store.topics import images as image_commands
 from meshswarm.store.topics import jobs as job_commands
 from meshswarm.store.topics import volumes as volume_commands
-from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
+from meshswarm.store.topics.backups import BeginRestores, CloseRestore, OpenPreview, RenewOpening
 from meshswarm.store.topics.git import PauseSource, SyncSource
 from meshswarm.store.topics.stack_revisions import RollBackStack
 from meshswarm.store.topics.volume_groups import UserGroupCommand
@@ -52,6 +54,8 @@ from meshswarm.store.view import View
 
 _OF_ENTRY = ("service", "job", "config", NETWORK)
 """The kinds of objects that have the name `ENTRY`."""
+
+_MOVING_DATA = (BeginRestores, volume_commands.BeginTransfer, volume_commands.BindPaths)
 
 _OF_RESTORE = re.compile(r"(.+)\.(before|restore)-[a-z0-9]+-[0-9]+")
 
@@ -67,10 +71,12 @@ class Touched:
 
 def check_command(command: Command, client: str, access: Access, view: View) -> None:
     """Raise `Denied` if a client with this access may not propose the command."""
+    access = with_previews(view, access)
     owners = Owners(view, access.stacks)
     guard = SpecGuard(owners, client, access.stacks)
     for part in _each(command):
         check_role(client, access, Need(REGISTRY[type(part)].needs, f"`{in_words(part, view)}`"))
+        check_previews(part, _new_specs(part, view), client, access, view)
         if access.role is AccessRole.ADMIN:
             continue
         _check_queries(part, client, access, view)
@@ -80,6 +86,7 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
         if isinstance(part, SyncSource) and not part.forced:  # any one stack allows a poll
             touched = [each for each in touched if each.stack in access.stacks] or touched
         _check_touched(touched, client, access, owners)
+        _refuse_previews(touched if isinstance(part, _MOVING_DATA) else (), owners)
         if access.stacks and isinstance(part, commands.PutStack):
             guard.check_fields(part.spec, f"stack {part.spec.name}")
             guard.check_fields(part.note, f"stack {part.spec.name}")
@@ -95,6 +102,12 @@ def check_command(command: Command, client: str, access: Access, view: View) -> 
         if needs_grants(client, access):
             for name, powers in _powers_used(part, view):
                 check_powers(view, name, powers, client, access)
+
+
+def _refuse_previews(touched: Iterable[Touched], owners: Owners) -> None:
+    for item in touched:
+        if preview_named(owners.view, stack := _owner(item, owners)):
+            raise Denied(f"the data of the preview {stack} cannot be moved, restored or rehearsed")
 
 
 def _powers_used(command: Simple, view: View) -> Iterator[tuple[str, frozenset[str]]]:
@@ -233,6 +246,7 @@ def _posted_specs(command: docker_commands.PostService, view: View) -> Iterator[
 def check_stacks(touched: Iterable[Touched], client: str, access: Access, view: View) -> None:
     """Raise `Denied` if an object belongs to none of the stacks to which the access is limited, or
     if it belongs to the HTTP entry and the client is no admin."""
+    access = with_previews(view, access)
     _check_touched(touched, client, access, Owners(view, access.stacks))
 
 
@@ -350,6 +364,8 @@ def touched_by(command: Simple, view: View) -> Iterator[Touched]:  # noqa: C901,
             yield from _of_transfer(command, view)
         case BeginRestores() | RenewOpening() | CloseRestore():
             yield from _of_restores(command, view)
+        case OpenPreview():  # `check_previews` compares its policy with the client's
+            pass
         case _ if isinstance(command, UserGroupCommand):
             yield from _of_volume_group(command.id, view)
         case PauseSource() | SyncSource():

@@ -34,6 +34,7 @@ from meshswarm.store.handlers import (
     passkeys,
     placements,
     pools,
+    previews,
     rollouts,
     runs,
     stack_revisions,
@@ -112,7 +113,7 @@ REGISTRY: Mapping[type, Row] = {
         "roll back stack {name} to revision {to}",
         needs=DEPLOY,
     ),
-    commands.RemoveStack: Row(users.remove_stack, "remove stack {name}", needs=DEPLOY),
+    commands.RemoveStack: Row(previews.remove_stack, "remove stack {name}", needs=DEPLOY),
     commands.PutService: Row(users.put_service, say.put_service, needs=DEPLOY),
     commands.ScaleService: Row(
         users.scale_service, "scale service {service_id} to {replicas}", needs=DEPLOY
@@ -350,6 +351,7 @@ REGISTRY: Mapping[type, Row] = {
     backup_commands.MarkOpened: Row(backups.mark_opened, "the copy of restore {id} is open"),
     backup_commands.RenewOpening: Row(backups.renew, "keep restore {id} open", needs=DEPLOY),
     backup_commands.CloseRestore: Row(backups.close, "end restore {id}", needs=DEPLOY),
+    backup_commands.OpenPreview: Row(previews.open_preview, "open preview {name}", needs=DEPLOY),
     backup_commands.EndHold: Row(backups.end_hold, "end the hold"),
     backup_commands.RecordArchive: Row(
         archives.record, lambda c, _: f"record the archive of {c.row.volume}"
@@ -364,6 +366,7 @@ REGISTRY: Mapping[type, Row] = {
         needs=DEPLOY,
     ),
     git_commands.SyncSource: Row(sources.sync_source, "sync git source {name}", needs=DEPLOY),
+    git_commands.RecordBranches: Row(previews.record_branches, "list the branches of {name}"),
     git_commands.RecordPoll: Row(
         sources.record_poll,
         lambda c, _: (

@@ -10,10 +10,12 @@ from attrs import Factory, evolve, frozen
 from meshswarm.errors import Unavailable
 from meshswarm.model.access import Access
 from meshswarm.model.alert import ReceiverKind
+from meshswarm.model.backup import Opening
 from meshswarm.model.credential import Credential, CredentialKind, Passkey
 from meshswarm.model.entry import EntrySettings
-from meshswarm.model.git import SourceSpec
+from meshswarm.model.git import Folder, GitSource, SourceSpec
 from meshswarm.model.network import Wire
+from meshswarm.model.preview import ClonedMount, Preview, PreviewPolicy
 from meshswarm.model.rollout import Rollout
 from meshswarm.model.stack import Stack
 from meshswarm.model.task import Task, TaskStatus
@@ -40,9 +42,10 @@ from meshswarm.store.commands import (
     RemoveStack,
     ReportTasks,
 )
-from meshswarm.store.topics.backups import ForgetArchive, RecordArchive
+from meshswarm.store.topics.backups import CloseRestore, ForgetArchive, OpenPreview, RecordArchive
 from meshswarm.store.topics.credentials import RegisterPasskey, UsePasskey
 from meshswarm.store.topics.entry import PublishDashboard
+from meshswarm.store.topics.git import RecordBranches
 from meshswarm.store.topics.jobs import RemoveJob
 from meshswarm.store.topics.volume_groups import (
     ConvertVolumeGroup,
@@ -160,6 +163,19 @@ NEWS |= News(
 NEWS |= News(
     classes=frozenset({ArchivedVolume, ForgetArchive, RecordArchive}),
     tables=frozenset({Table.ARCHIVES}),
+)
+
+# Previews.
+NEWS |= News(
+    classes=frozenset({ClonedMount, OpenPreview, Preview, PreviewPolicy, RecordBranches}),
+    attributes={
+        Access: frozenset({"previews"}),
+        CloseRestore: frozenset({"reason"}),
+        Folder: frozenset({"preview_host"}),
+        GitSource: frozenset({"branches", "waiting", "listed"}),
+        Opening: frozenset({"preview"}),
+        SourceSpec: frozenset({"previews", "preview_branches", "branch_of"}),
+    },
 )
 
 

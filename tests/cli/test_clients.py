@@ -79,7 +79,10 @@ def test_hiding_others_may_still_be_asked_for(client):
     ("options", "words"),
     [
         ([], "give the client a role"),
-        (["--stack=pr-*"], "patterns are not supported"),
+        (["--stack=pr-*"], "previews need a domain"),
+        (["--stack=*", "--preview-domain=a.test"], "not a valid pattern"),
+        (["--stack=p*r"], "only previews have a pattern"),
+        (["--stack=shop", "--preview-data=shop"], "need a pattern"),
         (["--stack=shop", "--allow=root"], "there is no power `root`"),
         (["--role=view", "--allow=bind"], "it needs --stack"),
     ],

@@ -1,10 +1,15 @@
 """A release is tried on a copy of production's rows, with PostgreSQL and without a repository."""
 
+import subprocess
 import sys
 
 import pytest
 
+from meshswarm.mesh import keys
+from tests.support.build_projects import write
 from tests.support.dev import Dev, eventually
+from tests.support.git_server import git_server
+from tests.support.http_entry import TRAEFIK, put_traefik
 from tools.rig import postgres
 from tools.rig.fleet import fleet
 
@@ -108,3 +113,127 @@ def test_an_index_that_fails_on_the_real_rows_never_reaches_production(has_bad_p
         assert run("up", "-d", "--no-rehearse", more=INDEX, needs=call)[0] == 0
         code, said = run("up", "-d", release="three", more=f"{INDEX} select 1;", needs=call)
         assert (0, True) == (code, "goes on, but the result of the rehearsal is unknown" in said)
+
+
+PREVIEWED = """
+x-meshswarm: {{standby: auto}}
+services:
+  db:
+    image: postgres:17
+    environment: {{POSTGRES_PASSWORD_FILE: /run/secrets/password}}
+    secrets: [password]
+    volumes: [rows:{data}]
+    healthcheck: {{test: pg_isready -h 127.0.0.1, interval: 1s, start_period: 2m}}
+  web:
+    image: postgres:17
+    command: [httpd, -f]
+    stop_signal: SIGKILL
+    working_dir: /www
+    secrets: [password]
+    configs: [{{source: page, target: /www/cgi-bin/page, mode: 0555}}]
+    ports: ["8080:80"]
+    depends_on: {{db: {{condition: service_healthy}}}}
+    x-meshswarm: {{http: {{host: shop.test}}}}
+configs:
+  page:
+    content: |
+      #!/bin/sh
+      export PGPASSWORD=$$(cat /run/secrets/password)
+      echo; echo {release} $$(psql -h db -U postgres -Atc 'table users' 2>&1)
+secrets: {{password: {{file: password.txt}}}}
+volumes: {{rows: }}
+"""
+
+
+PREVIEWS = ("--preview-data=shop", "--preview-domain=pre.test")
+
+
+def files(release):
+    text = PREVIEWED.format(data=postgres.DATA, release=release)
+    return {"compose.yaml": text, "password.txt": "of-production"}
+
+
+def page(hosts, host):
+    """Return the page over HTTPS, whose certificate the entry has signed itself."""
+    to = ("--resolve", f"{host}:443:{hosts.rig.address('a')}")
+    words = ["curl", "-skm10", "--noproxy", "*", *to, f"https://{host}/cgi-bin/page"]
+    return subprocess.run(words, capture_output=True, text=True, check=False).stdout.strip()
+
+
+def query(dev, stack, statement):
+    return dev.run("exec", f"{stack}_db", "--", "psql", "-U", "postgres", "-Atc", statement).strip()
+
+
+def await_removal(hosts):
+    def volumes():
+        return [x for x in hosts.engines["a"].docker("volume", "ls", "-q").split() if "_rows" in x]
+
+    eventually(lambda: ["shop_rows"] == volumes())
+    eventually(lambda: ["shop"] == Dev(hosts.folder).run("stack", "ls", "-o", "name").split())
+
+
+def check_pipeline(hosts, folder):
+    dev, ci, pair = Dev(hosts.folder), Dev(folder / "ci"), keys.generate()
+    key = f"--key={pair.public.decode()}"
+    context = dev.run("client", "add", "ci", "--stack=pr-*", key, *PREVIEWS)
+    write(ci.directory, {"client.toml": context})
+    keys.save(pair, ci.directory / "client.key")
+
+    def deploy(release):
+        write(folder / "shop", files(release))
+        ci.run("up", "-d", "--preview=pr-1", "-f", str(folder / "shop"), timeout_s=240)
+        return ci.run("exec", "pr-1_web", "--", "cat", "/run/secrets/password")
+
+    secret = deploy("two")
+    eventually(lambda: "two anna" == page(hosts, "pr-1.pre.test"))
+    login = "PGPASSWORD=of-production psql -h db -U postgres -c 'select 1'"
+    assert "authentication failed" in ci.try_("exec", "pr-1_web", "--", "sh", "-c", login).stderr
+    way_out = ("--", "nc", "-w", "2", hosts.rig.address("a"), "8080", "-e", "true")
+    assert 0 == dev.try_("exec", "shop_web", *way_out).returncode
+    assert 1 == ci.try_("exec", "pr-1_web", *way_out).returncode
+    query(ci, "pr-1", "update users set name = 'bert'")
+    assert secret == deploy("three")
+    eventually(lambda: "three bert" == page(hosts, "pr-1.pre.test"))
+    assert "anna" == query(dev, "shop", "table users")
+    assert "ready to accept" in (logs := ci.try_("logs", "pr-1_db")).stdout + logs.stderr
+    ci.run("down", "-p", "pr-1")
+    await_removal(hosts)
+
+
+def check_branch(hosts, server):
+    dev = Dev(hosts.folder)
+    dev.run("git", "add", server.url(), "--previews=feature/*", *PREVIEWS, timeout_s=240)
+    commit = server.commit(files("four"), branch="feature/Login")
+    dev.run("git", "sync")
+    eventually(lambda: any(status["state"] != "pending" for _, status in server.statuses))
+    told, status = server.statuses[-1]
+    assert (commit, "success") == (told, status["state"]), dev.run("git", "ls")
+    eventually(lambda: "four anna" == page(hosts, status["target_url"].removeprefix("https://")))
+    server.delete_branch("feature/Login")
+    dev.run("git", "sync")
+    await_removal(hosts)
+
+
+@pytest.mark.traefik
+@pytest.mark.covered_by(
+    "tests/features/backup/test_previews.py::test_nobody_can_let_a_preview_reach_beyond_itself",
+    "tests/features/git/test_branches.py::test_the_branches_of_a_real_server_are_listed",
+)
+def test_a_pipeline_and_a_branch_get_previews_with_the_rows_of_production(tmp_path):
+    assert postgres.install() is None
+    with (
+        fleet("a", has_pools=True, environment={"no_proxy": "*"}) as hosts,
+        git_server(tmp_path, "shop") as server,
+    ):
+        dev, engine = Dev(hosts.folder), hosts.engines["a"]
+        engine.load(postgres.official_image().saved("postgres:17"))
+        put_traefik(hosts.folder, engine.url)
+        with hosts.rig.entered("a"):
+            url, server.token = server.url(), "token"
+        server.commit(files("one"))
+        write(tmp_path, {"token": server.token})
+        dev.run("entry", "enable", f"--image={TRAEFIK}", "--detach")
+        dev.run("git", "add", url, f"--token-file={tmp_path / 'token'}", timeout_s=240)
+        query(dev, "shop", "create table users as select 'anna' as name")
+        check_pipeline(hosts, tmp_path)
+        check_branch(hosts, server)

@@ -25,7 +25,7 @@ from meshswarm.store.commands import Batch, Group, PutConfig, PutService, PutSta
 from meshswarm.store.topics import jobs as job_commands
 from meshswarm.store.topics import volume_groups as standby_commands
 from meshswarm.store.topics import volumes as volume_commands
-from meshswarm.store.topics.backups import BeginRestores, CloseRestore, RenewOpening
+from meshswarm.store.topics.backups import BeginRestores, CloseRestore, OpenPreview, RenewOpening
 from meshswarm.store.topics.credentials import PutRegistryLogin, RemoveRegistryLogin
 from meshswarm.store.topics.docker_objects import (
     DeclareNetwork,
@@ -147,6 +147,7 @@ def test_each_command_for_deployers_has_an_example_here() -> None:
     for_deployers -= {PutImage, NameImage, RemoveImage}  # see test_images.py
     for_deployers -= {PauseSource, SyncSource}  # see test_git.py
     for_deployers -= {BeginRestores, RenewOpening, CloseRestore}  # see test_copies.py
+    for_deployers -= {OpenPreview}  # see test_previews.py
     assert for_deployers == {type(command) for command in about("shop")}
 
 
@@ -173,7 +174,8 @@ def test_each_role_may_propose_what_the_registry_says(role: AccessRole, kind: ty
     assert needed is not AccessRole.VIEW, "who may only look changes nothing"
     for command in (sample(kind), Group(commands=(sample(kind),)), Batch(commands=(sample(kind),))):
         if role is AccessRole.ADMIN or role is needed:
-            check_command(command, "anna", Access(role=role), VIEW)
+            policy = sample(kind).policy if kind is OpenPreview else None
+            check_command(command, "anna", Access(role=role, previews=policy), VIEW)
         else:
             said = f"needs the role {needed.value}, and anna has the role {role.value}"
             with pytest.raises(Denied, match=said):

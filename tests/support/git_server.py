@@ -7,6 +7,7 @@ with git_server(tmp_path) as server:
 
 import fcntl
 import getpass
+import json
 import os
 import shutil
 import socket
@@ -54,6 +55,8 @@ class GitServer:
         """`USER:PASSWORD` of each HTTP request that had a login."""
         self.answer = lambda _path: None
         """May return (status, headers, body), which replaces git's answer to an HTTP request."""
+        self.statuses = []
+        """The commit and the document of each status that Gitea's API got with the token."""
         self._stack, self._ports, self._connections = stack, {}, set()
         self._answering = threading.Event()
         self._answering.set()
@@ -188,7 +191,14 @@ class _Http(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def do_POST(self):
-        self.do_GET()
+        if not self.path.startswith(f"/api/v1/repos/{self.server.repository.stem}/statuses/"):
+            self.do_GET()
+            return
+        document = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        is_allowed = self.headers["Authorization"] == f"Bearer {self.server.token}"
+        self.server.statuses += [(self.path.rpartition("/")[2], document)] if is_allowed else []
+        self.send_response(201 if is_allowed else 401)
+        self.end_headers()
 
     def _backend(self, given):
         path, _, query = self.path.partition("?")

@@ -10,7 +10,7 @@ from meshswarm.actions.stacks.revision_changes import Difference
 from meshswarm.actions.stacks.spec_changes import SpecChange
 from meshswarm.answers import ManagerMetrics, ManagerStatus, PeerProgress
 from meshswarm.cli import clients, jobs, logs, networks, volume_transfers
-from meshswarm.cli.clients import credential_row
+from meshswarm.cli.client_logins import credential_row
 from meshswarm.cli.cluster import commands as cluster
 from meshswarm.cli.cluster import join_tokens
 from meshswarm.cli.configs import config_and_secret

@@ -133,7 +133,7 @@ def _without_place() -> Iterator[None]:
 
 
 def load_folder(
-    root: Path, path: str, stack: str, *, is_named: bool, identity: str
+    root: Path, path: str, stack: str, *, is_named: bool, identity: str, preview_host: str = ""
 ) -> Loaded | None:
     """Return the stack of a folder or Compose file below `root`; None if it has no such file.
 
@@ -151,7 +151,8 @@ def load_folder(
         project = _project(files, posixpath.join(TOP, path))
         if project is None:
             return None
-        loaded = load_opened(evolve(project, name=stack), files.read, files.look, identity)
+        named = evolve(project, name=stack, preview_host=preview_host)
+        loaded = load_opened(named, files.read, files.look, identity)
         if not is_named:
             _check_name(project, files.read, path, stack)
         if faults := [*_unset_variables(loaded), *_uses_of_pwd(loaded)]:

@@ -48,6 +48,7 @@ from meshswarm.store.lookups.stack_revisions import find_revision
 from meshswarm.store.topics.images import NameImage
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.builds.deploying import UNCHANGED, build_and_push
+lazy from meshswarm.actions.previews.deploying import for_preview, in_preview
 
 
 async def deploy_folder(
@@ -59,11 +60,17 @@ async def deploy_folder(
     """
     view = await client.read(*git.TABLES)
     row = git.due_stack(view, folder.stack, attempt)
-    load = partial(load_folder, is_named=folder.is_named, identity=identity)
+    load = partial(
+        load_folder, is_named=folder.is_named, identity=identity, preview_host=folder.preview_host
+    )
     if (loaded := await asyncio.to_thread(load, root, folder.path, folder.stack)) is None:
         raise Unavailable("the leader's copy of the commit was deleted")
-    present = await client.read(*effect.TABLES)
-    left = effect.data_left(present, with_kept_folders(present, loaded))
+    left: Sequence[str] = ()
+    if folder.preview_host:  # its data is disposable
+        loaded = await in_preview(client, loaded, tell)
+    else:
+        present = await client.read(*effect.TABLES)
+        left = effect.data_left(present, with_kept_folders(present, loaded))
     is_confirmed = row.confirmed == row.fingerprint
     warn(tell, [*(left if is_confirmed else ()), *loaded.warnings])  # lists show only the first
     if not row.baseline:
@@ -87,6 +94,7 @@ async def deploy_folder(
         # Once the stack is known to be this folder's, a commit may rename all its services.
         replace=bool(row.baseline and (loaded.spec.services or loaded.spec.jobs)),
     )
+    choices = for_preview(choices) if folder.preview_host else choices
 
     def told(event: Event) -> None:
         if not (isinstance(event, Notice) and event.text in left):

@@ -5,6 +5,7 @@ import json
 from collections.abc import Mapping
 from contextlib import closing
 from enum import Enum
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +39,8 @@ def read_folder(root: Path, folder: Folder, identity: str, key: bytes) -> Readin
     """Return the stack's fingerprint, or why it has none. The same fault gives the same reading."""
     path, stack = folder.path, folder.stack
     try:
-        if loaded := load_folder(root, path, stack, is_named=folder.is_named, identity=identity):
+        load = partial(load_folder, is_named=folder.is_named, preview_host=folder.preview_host)
+        if loaded := load(root, path, stack, identity=identity):
             return Reading(fingerprint=fingerprint(loaded, key))
         outcome = SyncOutcome.MISSING
         reason = f"the leader looked in {path}; the stack stays as it is"

@@ -5,6 +5,7 @@ from collections.abc import Collection, Sequence
 
 from attrs import evolve, frozen
 
+from meshswarm.actions.previews.policies import NO_CHANGE, PolicyChange, changed_policy
 from meshswarm.compose.default_names import normalised
 from meshswarm.errors import Conflict, Invalid
 from meshswarm.features.git.decide.addresses import check_branch, parsed
@@ -12,6 +13,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.git import Folder, GitSource, SourceSpec, SyncOutcome
 from meshswarm.model.powers import checked_grants
+from meshswarm.model.preview import MAX_PREFIX, slug
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, managers_know
 from meshswarm.store.view import View
 
@@ -32,6 +34,9 @@ class SourceChange:
     other_stacks: Sequence[str] = ()
     all_stacks: bool | None = None
     powers: Sequence[str] = ()
+    preview_branches: str | None = None
+    """The pattern of the branches that get previews; `none` for no previews."""
+    previews: PolicyChange = NO_CHANGE
 
 
 def changed_spec(view: View, change: SourceChange) -> SourceSpec:
@@ -45,8 +50,15 @@ def changed_spec(view: View, change: SourceChange) -> SourceSpec:
     spec = old.spec if old else _new_spec(view, name, change.url)
     folders = _folders(view, old, change.paths, repository)
     node = change.build_on and view.find_node(change.build_on, to_act=True).name
+    if spec.branch_of:
+        raise Conflict(f"git source {name} is a preview", hint=f"change {spec.branch_of} instead")
+    pattern = spec.preview_branches if change.preview_branches is None else change.preview_branches
+    pattern = "" if pattern == "none" else pattern.removeprefix("refs/heads/")
+    prefix = f"{slug(name, MAX_PREFIX - 1)}-" if pattern else None
     return evolve(
         spec,
+        previews=changed_policy(view, spec.previews, prefix, change.previews),
+        preview_branches=pattern,
         url=change.url,
         branch=change.branch or spec.branch,
         folders=folders,
@@ -83,6 +95,7 @@ def _name(view: View, change: SourceChange, repository: str) -> str:
         source.name
         for source in view.git_sources.values()
         if _bare(source.spec.url) == _bare(change.url)
+        and not source.spec.branch_of
         and (change.branch in (None, source.branch) or not source.branch)
     )
     if len(same) > 1 and name not in same:

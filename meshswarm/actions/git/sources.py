@@ -8,6 +8,7 @@ from attrs import evolve
 
 from meshswarm.actions.events import Notice, Tell, info, note, warning
 from meshswarm.actions.git.source_spec import SourceChange, changed_spec, without_stacks
+from meshswarm.actions.previews import policies
 from meshswarm.calls.attempts import TRY_S
 from meshswarm.calls.status_request import ask_each
 from meshswarm.client import Client
@@ -72,13 +73,14 @@ async def read_sources(client: Client, *tables: Table) -> View:
 
 def chosen_source(view: View, name: str | None) -> GitSource:
     """Return the source with this name, or for None the only one."""
-    names = sorted(view.git_sources)
+    names = sorted(x.name for x in view.git_sources.values() if not x.spec.branch_of)
+    names = names or sorted(view.git_sources)
     if name is None and not names:
         raise NotFound("the cluster follows no git repository", hint="meshswarm git add URL")
     if name is None and len(names) > 1:
         hint = f"name one of them: {listed(names, ' or ')}"
         raise Invalid("the cluster has several git sources", hint=hint)
-    if name and name not in names and (stack := view.git_stacks.get(name)):
+    if name and name not in view.git_sources and (stack := view.git_stacks.get(name)):
         hint = f"use the source {stack.source}; with `rm` or `sync --force`, add --stack {name}"
         raise NotFound(f"{name} is a stack, not a git source", hint=hint)
     return git.find_source(view, names[0] if name is None else name)
@@ -91,7 +93,7 @@ async def add_source(
 
     A new source that cannot be read is removed again, unless it has a deploy key to keep.
     """
-    view = await read_sources(client, Table.STACKS)
+    view = await read_sources(client, *policies.TABLES)
     spec = changed_spec(view, change)
     check_source(view, spec)
     name, old = spec.name, view.git_sources.get(spec.name)
@@ -141,6 +143,9 @@ def _notices(
         yield note("\n  ".join([head, *trusted]))
     if old and had and not had.deploy_key and not is_same_server(parsed(old.url), address):
         yield note("the token and the certificate for the former server were not kept")
+    if spec.previews and spec.previews.data_of and not (old and old.previews == spec.previews):
+        who = f"whoever can push to {spec.preview_branches}"
+        yield note(f"{who} can read the data of {spec.previews.data_of} in a preview")
     before, names = [folder.stack for folder in old.folders] if old else [], _stacks(spec)
     if before and before != names:
         yield note(f"its stacks are now {listed(names)}")

@@ -26,7 +26,8 @@ def scope_of(client: Client, view: View, stack: str) -> str:
         return stack
     check_role(member.name, member.access, Need(AccessRole.DEPLOY, "changing images"))
     stacks = member.access.stacks
-    if not stacks:
+    previews = member.access.previews
+    if not stacks or (previews is not None and stack.startswith(previews.prefix)):
         return stack
     if stack in stacks or (not stack and len(stacks) == 1):
         return stack or stacks[0]

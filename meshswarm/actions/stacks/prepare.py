@@ -28,9 +28,11 @@ from meshswarm.actions.standby.protection import protected
 from meshswarm.client import Client
 from meshswarm.compose.load import Loaded
 from meshswarm.compose.project import Project
+from meshswarm.errors import Conflict
 from meshswarm.features.compose_projects.decide import with_kept_host_names
 from meshswarm.model.file import FileKind
 from meshswarm.model.image import familiar
+from meshswarm.model.preview import PREVIEW
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.volume import OnConflict
@@ -115,11 +117,22 @@ def checked_stack(view: View, loaded: Loaded, choices: Choices, tell: Tell) -> S
         another project, or if it has changed since the user's plan.
     """
     check_plan_base(view, loaded.spec.name, choices.plan_base)
+    _refuse_over_preview(view, loaded.spec)
     stack = with_kept_replicas(view, protected(view, loaded, tell))
     stack = with_kept_host_names(view, with_kept_variables(view, stack, tell))
     before.check_stack(view, stack, tell)
     removed_by(view, stack, replace=choices.replace, left_out=loaded.left_out)
     return stack
+
+
+def _refuse_over_preview(view: View, stack: StackSpec) -> None:
+    """Refuse an ordinary deploy into a preview, before it stores the project's real secrets."""
+    is_preview = any(PREVIEW in service.spec.labels for service in view.services_of(stack.name))
+    if is_preview and any(PREVIEW not in spec.labels for spec in specs_of(stack)):
+        raise Conflict(
+            f"stack {stack.name} is a preview",
+            hint=f"with its key, run: meshswarm up -d --preview {stack.name}",
+        )
 
 
 async def prepare(

@@ -19,6 +19,7 @@ from meshswarm.model.volume_transfer import RETAINED_NAME, staged_name
 from meshswarm.store.lookups.backups import is_trial, restores_under_way
 from meshswarm.store.lookups.disks import TABLES, Needs, can_mean, held_on
 from meshswarm.store.lookups.owners import VOLUME, Owners
+from meshswarm.store.lookups.previews import preview_named
 from meshswarm.store.lookups.replacements import dependents_of
 from meshswarm.store.lookups.stack_revisions import revisions_of
 from meshswarm.store.lookups.volumes import places_of
@@ -91,7 +92,7 @@ async def remove_with_volumes(
     try:
         if only:
             await verbs.remove(client, only, wait_s=wait_s, tell=gather)
-        elif only is None and (stack in view.stacks or forgets):
+        elif only is None and (stack in view.stacks or forgets or preview_named(view, stack)):
             await verbs.remove_stacks(
                 client, [stack], keeps_revisions=keeps_revisions, wait_s=wait_s, tell=gather
             )

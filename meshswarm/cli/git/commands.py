@@ -13,8 +13,17 @@ import typer
 from meshswarm.actions.git import sources
 from meshswarm.actions.git.source_spec import SourceChange
 from meshswarm.actions.git.sources import keys_of, webhook_urls
+from meshswarm.actions.previews.policies import PolicyChange
 from meshswarm.cli.contexts.connection import ask
 from meshswarm.cli.git import rows
+from meshswarm.cli.previews import (
+    PreviewBranches,
+    PreviewData,
+    PreviewDomain,
+    PreviewIdle,
+    PreviewInternet,
+    PreviewLimit,
+)
 from meshswarm.cli.terminal.complete import (
     complete_git_source,
     complete_git_stack,
@@ -88,6 +97,12 @@ def add(
     user: User = None,
     ca_file: CaFile = None,
     host_key: HostKey = None,
+    previews: PreviewBranches = None,
+    preview_domain: PreviewDomain = None,
+    preview_data: PreviewData = None,
+    preview_limit: PreviewLimit = None,
+    preview_idle: PreviewIdle = None,
+    preview_internet: PreviewInternet = None,
     detach: Detach = False,
     timeout: Timeout = WAIT_S,
     output: Output = None,
@@ -113,6 +128,14 @@ def add(
         other_stacks=stacks or (),
         all_stacks=all_stacks,
         powers=powers or (),
+        preview_branches=previews,
+        previews=PolicyChange(
+            domain=preview_domain,
+            data_of=preview_data,
+            limit=preview_limit,
+            idle_s=preview_idle,
+            has_internet=preview_internet,
+        ),
     )
     token = content_of(token_file, "--token-file", MAX_TOKEN_BYTES)
     login = LoginChange(

@@ -28,6 +28,7 @@ from meshswarm.errors import Conflict
 from meshswarm.formats.wording import listed
 from meshswarm.store.lookups import git
 from meshswarm.store.lookups.disks import TABLES
+from meshswarm.store.lookups.previews import preview_named
 from meshswarm.store.versions import WITH_SAFE_DEFAULTS, is_earlier
 from meshswarm.store.view import Table, View
 lazy from meshswarm.actions.stacks.moving_out import plan_return, return_to_compose
@@ -81,13 +82,14 @@ def down(
         return
     stack, names = folder.stack, [service.spec.name for service in view.services_of(folder.stack)]
     finding = partial(volumes_to_delete, view=view, stack=stack, tell=say_notice)
-    doomed = ask(options, finding) if volumes else []
+    is_preview = preview_named(view, stack) is not None  # the leader deletes its volumes
+    doomed = ask(options, finding) if volumes and not is_preview else []
     if services:
         meant = [_meant(view, stack, name) for name in services]
         names = with_dependents(view, stack, [name for name in meant if name in names])
         doomed = volumes_only_of(view, {*meant, *names}, doomed)
     what = listed(names or services) if services else f"stack {stack}"
-    if danger := _danger(view, folder, names, doomed):
+    if not is_preview and (danger := _danger(view, folder, names, doomed)):
         confirm(danger, f"Remove {what}?", yes=yes)
     give_grace(options, names, grace)
     only = names if services else None
@@ -103,8 +105,8 @@ def down(
             keeps_revisions=not volumes,
         ),
     )
-    _tell_of_renewal(view, () if volumes else names)
-    was_there = names if services else stack in view.stacks
+    _tell_of_renewal(view, () if volumes or is_preview else names)
+    was_there = names if services else stack in view.stacks or is_preview
     say(
         f"{what} removed"
         if was_there

@@ -56,6 +56,7 @@ from meshswarm.model.build import Recipe
 from meshswarm.model.resolve import Resolve
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import OnConflict
+lazy from meshswarm.actions.previews import deploying as previews
 
 EARLIER_LINES = 100
 """How many earlier lines of each task `up` prints before it follows the logs."""
@@ -109,6 +110,14 @@ MoveIn = Annotated[
     bool,
     typer.Option("--yes", "-y", help="Replace the containers of Docker Compose without asking."),
 ]
+PreviewName = Annotated[
+    str | None,
+    typer.Option(
+        "--preview",
+        metavar="NAME",
+        help="Deploy the project as this preview, with a key for a pattern such as 'pr-*'.",
+    ),
+]
 Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print only warnings and errors.")]
 
 
@@ -145,6 +154,7 @@ def up(
     rehearse: Rehearse = None,
     renew: Renew = False,
     reuse: Reuse = None,
+    preview: PreviewName = None,
 ) -> None:
     """Deploy this folder's project, and follow its logs.
 
@@ -158,14 +168,11 @@ def up(
     _refuse_part(services, removes=remove_orphans or replace, reuses=bool(reuse))
     with refusals_reported(options, is_deploy=not dry_run):
         project = find_project(None, files, name, profiles, env_files)
+        project = _for_preview(options, project, preview, is_plain=not (services or dry_run))
         loaded, only = _load(options, project, services or (), scale, with_needed=not no_deps)
     loaded = _with_volumes(loaded, _named(loaded.spec, services) if renew else (), reuse or ())
-    choices = Choices(
-        project=project,
-        only=only,
-        keeps_orphans=not (remove_orphans or replace),
-        starts_ended=True,
-        replace=replace,
+    choices = evolve(
+        _scope(project, only, remove_orphans=remove_orphans, replace=replace),
         rebuild=rebuild,
         build_on=build_on,
         resolve=Resolve(pull.replace("missing", "changed")) if pull else resolve,
@@ -182,6 +189,27 @@ def up(
         return show_changes(options, loaded, choices)
     _deploy(options, loaded, choices, None if no_wait else timeout, yes=yes)
     return None if detach or no_wait else _follow(options, part_of(loaded.spec, only), no_prefix)
+
+
+def _scope(
+    project: Project, only: frozenset[str], *, remove_orphans: bool, replace: bool
+) -> Choices:
+    """Return the choices that say which services `up` starts and removes."""
+    keeps = not (remove_orphans or replace)
+    return Choices(
+        project=project, only=only, keeps_orphans=keeps, starts_ended=True, replace=replace
+    )
+
+
+def _for_preview(
+    options: Options, project: Project, name: str | None, *, is_plain: bool
+) -> Project:
+    if name is None:
+        return project
+    if project.name or not is_plain:
+        raise typer.BadParameter("--preview needs the whole project, without -p and --dry-run")
+    policy = ask(options, lambda client: previews.policy_for(client, name))
+    return evolve(project, name=name, preview_host=policy.host_of(name))
 
 
 def _options_of(ctx: typer.Context, output: Format | None, *, no_color: bool) -> Options:
@@ -212,6 +240,9 @@ def _deploy(
     """Deploy the stack. If Compose has the project on a node, ask, and take it over."""
 
     async def deploy_unless_found(client: Client) -> OldProject | None:
+        if choices.project is not None and choices.project.preview_host:
+            await previews.deploy_preview(client, loaded, choices, wait_s, tell)
+            return None
         if (old := await find_old(client, loaded, choices, tell)) is None:
             await deploying.deploy(client, loaded, choices, wait_s=wait_s, tell=tell)
         return old

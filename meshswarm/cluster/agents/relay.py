@@ -26,6 +26,7 @@ from meshswarm.model.task import Task
 from meshswarm.store.command_access import Touched, check_stacks, stack_of
 from meshswarm.store.guards.powers import check_entering
 from meshswarm.store.guards.restores import stack_of_trial
+from meshswarm.store.lookups.previews import with_previews
 from meshswarm.store.view import View
 
 USERS = frozenset({PeerRole.CLIENT, PeerRole.MANAGER})
@@ -157,8 +158,9 @@ class Relay:
 
     def _check_reader(self, request: Request, what: str) -> None:
         """Raise `Denied` if the task is hidden from the client, without naming its service."""
-        if (access := request.peer.access).stacks:
-            task = _task(view := self._driver.feed.view, request)
+        view = self._driver.feed.view
+        if (access := with_previews(view, request.peer.access)).stacks:
+            task = _task(view, request)
             stack = task.stack or stack_of_trial(view, task.service_name)
             check_reader(access, stack or stack_of(task.service_name, access.stacks, view), what)
 
@@ -277,7 +279,8 @@ class NodeRelay:
             await _before_refusal(self._catch_up)
             self.methods[method].check(self._view(), call)
         if self.methods[method].is_by_stack and request.peer.access.stacks:
-            body = codec.structure(body, dict[str, Any]) | {"stacks": request.peer.access.stacks}
+            stacks = with_previews(self._view(), request.peer.access).stacks
+            body = codec.structure(body, dict[str, Any]) | {"stacks": stacks}
         if (link := self._link_to(node.id)) is not None:
             return link, ON_AGENT + method, body
         if "forwarded" in rest:

@@ -27,6 +27,7 @@ from meshswarm.model.registry import (
     sealed_name,
 )
 from meshswarm.store.lookups.images import asking_nodes, pulls_from
+from meshswarm.store.lookups.previews import with_previews
 from meshswarm.store.view import View
 
 
@@ -80,7 +81,7 @@ class RegistryLogins:
         """Let a node get an image for a deploy, with the login that a task there would get."""
         asked: Prefetch = codec.structure(request.body, Prefetch, lenient=True)
         peer, view = request.peer, self._view()
-        if (stacks := peer.access.stacks) and asked.stack not in stacks:
+        if (stacks := with_previews(view, peer.access).stacks) and asked.stack not in stacks:
             raise Denied(f"{peer.name} may only change {', '.join(stacks)}, not {asked.stack:.80}")
         hosts = registries_of(asked.needed.spec, view.images)
         host = next((host for host in hosts if host in view.registry_logins), None)

@@ -24,6 +24,7 @@ class Session:
     """The name of the stack."""
     left_out: tuple[yaml_source.Entry, ...] = ()
     """The services whose profiles are not chosen."""
+    is_preview: bool = False
 
 
 @frozen(kw_only=True)

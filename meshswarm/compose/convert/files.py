@@ -127,15 +127,25 @@ def definitions(kind: FileKind, root: Section, stack: str, read: Read) -> Defini
 
     `read` returns a file by its absolute path.
     """
+    if kind is FileKind.CONFIG or not root.cursor.session.is_preview:
+        return _as_written(kind, root, stack, read)
+    sections, used = root.get("secrets", {}), _used(kind, root)
+    names = {key: f"{stack}_{key}" for key in sections}
+    contents = (_for_preview(sections[key], key, names[key]) for key in sections if key in used)
+    return Definitions(kind=kind, names=names, contents=tuple(contents))
+
+
+def _as_written(kind: FileKind, root: Section, stack: str, read: Read) -> Definitions:
     sections: Mapping[str, Section] = root.get(f"{kind.value}s", {})
     used = _used(kind, root)
+    is_preview = root.cursor.session.is_preview
     of_builds = dict(build_specs.secret_uses(root)) if kind is FileKind.SECRET else {}
     names: dict[str, str] = {}
     contents: list[Content] = []
     for key, defined in sections.items():
         is_external = bool(defined.get("external"))
         name = defined.get("name", key if is_external else f"{stack}_{key}")
-        names[key] = name
+        names[key] = name = f"{stack}_{key}" if is_preview and not is_external else name
         if not NAME.fullmatch(name):
             defined.cursor.cannot_run(
                 f"`{name:.100}` is longer than 200 characters; give it a shorter `name`"
@@ -169,6 +179,13 @@ def definitions(kind: FileKind, root: Section, stack: str, read: Read) -> Defini
         key for key, section in sections.items() if section.get("template_driver")
     )
     return Definitions(kind=kind, names=names, contents=tuple(contents), templates=templates)
+
+
+def _for_preview(defined: Section, key: str, name: str) -> Content:
+    """Return a secret with the value of its variable. The deploy fills an empty one at random."""
+    variable = "PREVIEW_SECRET_" + re.sub(r"[^A-Z0-9]", "_", key.upper())
+    data = (defined.cursor.variable(variable) or "").encode()
+    return Content(kind=FileKind.SECRET, name=name, data=data, labels={})
 
 
 def _templating(defined: Section, data: bytes) -> dict[str, str]:

@@ -6,13 +6,15 @@ from meshswarm.formats import codec
 from meshswarm.model.access import AccessRole, Need
 from meshswarm.model.build import OWN_NETWORKS, PUT, RUN, BuildRequest
 from meshswarm.store.guards.powers import check_powers
+from meshswarm.store.lookups.previews import with_previews
 from meshswarm.store.view import View
 
 _NEED = Need(AccessRole.DEPLOY, "building an image")
 
 
 def _check_stack(view: View, call: NodeCall) -> None:
-    name, access, stacks = call.peer.name, call.peer.access, call.peer.access.stacks
+    name, access = call.peer.name, with_previews(view, call.peer.access)
+    stacks = access.stacks
     asked: BuildRequest = codec.structure(call.body, BuildRequest)
     if stacks and asked.stack not in stacks:
         raise Denied(f"{name} may build only for {', '.join(stacks)}, not for {asked.stack:.80}")

@@ -9,6 +9,7 @@ from meshswarm.model.entry import ENTRY
 from meshswarm.model.host_data import common_volumes
 from meshswarm.model.node import NodeState
 from meshswarm.model.node_condition import ConditionKind
+from meshswarm.model.preview import PreviewPolicy
 from meshswarm.model.service import Service
 from meshswarm.model.task import Reason, TaskState
 from meshswarm.model.volume_backup import BackupSpec
@@ -30,6 +31,7 @@ from meshswarm.reports.problems.setup import of_certificates, of_dns, of_middlew
 from meshswarm.reports.problems.volume_groups import findings, findings_of
 from meshswarm.store.lookups.backups import is_trial
 from meshswarm.store.lookups.jobs import last_result
+from meshswarm.store.lookups.previews import previews_in
 from meshswarm.store.lookups.volume_transfers import name_of, present_holders
 from meshswarm.store.view import Table, View
 
@@ -68,7 +70,19 @@ def problems_in(view: View, now_ms: int, measures: Measures | None = None) -> li
         found += of_service(view, service, at_ms, measures.requests.get(service.id))
     told = {problem.app for problem in found if problem.code is Code.ROLLOUT_FAILED}
     found += (problem for problem in of_releases(view, at_ms) if problem.app not in told)
-    return _with_causes(view, [*found, *_recovered(view, found)], at_ms)
+    found += list(_recovered(view, found))
+    # A preview may fail without alarming anybody. `problems_of` explains its services.
+    for row, preview in previews_in(view):
+        found = [x for x in found if not _is_of_preview(x, row.title, preview.policy)]
+    return _with_causes(view, found, at_ms)
+
+
+def _is_of_preview(problem: Problem, stack: str, policy: PreviewPolicy) -> bool:
+    if problem.app:
+        return problem.app == stack
+    is_of_source = problem.code is Code.GIT_UNREADABLE and problem.subject == stack
+    is_of_part = problem.subject.startswith(f"{stack}_")
+    return is_of_source or is_of_part or policy.is_host_of(stack, problem.subject)
 
 
 def problems_of(view: View, service: Service, now_ms: int) -> list[Problem]:

@@ -32,6 +32,7 @@ from meshswarm.store.guards.restores import (
     stack_of_trial,
 )
 from meshswarm.store.lookups.owners import VOLUME, Owners
+from meshswarm.store.lookups.previews import with_previews
 from meshswarm.store.rows import Row
 from meshswarm.store.view import Table, View, build_view
 
@@ -47,7 +48,7 @@ def own_view(view: View, access: Access, tables: Collection[Table] = frozenset(T
     """Return the view with only those rows of these tables that the client may read."""
     if not access.stacks:
         return view
-    reader, rows = _Reader(view, access.stacks), {}
+    reader, rows = _Reader(view, access), {}
     for table in tables:
         found = getattr(view, table.value).values()
         if table is Table.REVISIONS:
@@ -60,13 +61,14 @@ def own_delta(delta: Delta, view: View, access: Access) -> Delta:
     """Return the delta that leads to this view, without the rows of other stacks."""
     if not access.stacks:
         return delta
-    reader = _Reader(view, access.stacks)
+    reader = _Reader(view, access)
     rows: dict[str, Any] = {x.value: reader.own(x, getattr(delta, x.value)) for x in Table}
     return evolve(delta, **rows)
 
 
 class _Reader:
-    def __init__(self, view: View, stacks: Collection[str]) -> None:
+    def __init__(self, view: View, access: Access) -> None:
+        stacks, self._previews = with_previews(view, access).stacks, access.previews
         self._view, self._stacks, self._owners = view, stacks, Owners(view, stacks)
 
     def own(self, table: Table, rows: Iterable[Any]) -> tuple[Row, ...]:
@@ -139,7 +141,8 @@ class _Reader:
             case ArchivedVolume():
                 return self._has(VOLUME, row.volume)
             case Restore(opening=Opening(stack=stack)) if row.rehearsal:
-                return stack in self._stacks
+                is_allowed = row.preview is not None and row.preview.is_under(self._previews)
+                return stack in self._stacks or is_allowed
             case VolumeTransfer() | Restore():
                 return self._has(VOLUME, *row.names)
             case Image():

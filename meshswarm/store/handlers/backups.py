@@ -24,6 +24,7 @@ from meshswarm.model.backup import (
 )
 from meshswarm.model.postgres import Goal
 from meshswarm.model.volume_transfer import TransferKind, VolumeTransfer
+from meshswarm.store.handlers import previews
 from meshswarm.store.handlers import volume_transfers as transfers
 from meshswarm.store.handlers.standby.volume_groups import put_group, without_volumes
 from meshswarm.store.lookups.backups import (
@@ -74,12 +75,13 @@ def put_plan(transaction: Transaction, command: commands.PutBackupPlan) -> Effec
     if plan.version != (present.version if present else 0):
         raise Conflict("the settings of backups have changed meanwhile", hint="try again")
     if present is not None and present.repository_id != plan.repository_id:
-        if backup_under_way(view) or restores_under_way(view):
+        if backup_under_way(view) or any(not row.preview for row in restores_under_way(view)):
             raise Conflict(
                 f"a backup, restore or drill is using {present.repository}",
                 hint="wait for its end, or run `meshswarm backup cancel`",
             )
-        for table, rows in ((Table.BACKUPS, view.backups), (Table.RESTORES, view.restores)):
+        restores = [key for key, row in view.restores.items() if not row.preview]
+        for table, rows in ((Table.BACKUPS, view.backups), (Table.RESTORES, restores)):
             for key in sorted(rows):
                 transaction.drop_row(table, key)
     transaction.put_row(Table.BACKUP_PLANS, PLAN, evolve(plan, since_ms=view.clock_ms))
@@ -206,6 +208,8 @@ def begin_restores(transaction: Transaction, command: commands.BeginRestores) ->
 
 
 def _check_new(view: View, row: Restore, others: list[Restore]) -> None:
+    if row.preview:
+        raise Invalid("a preview is not begun as a restore")
     if not _ID.fullmatch(row.id) or row.id in view.restores:
         raise Invalid(f"{row.id!r:.100} is not a new id of a restore")
     if row.origin is None and row.backup not in view.backups and not row.is_blank:
@@ -259,7 +263,7 @@ def _check_openings(rows: list[Restore]) -> None:
 
 
 def _renewed(view: View, row: Restore) -> Restore:
-    until_ms = view.clock_ms + OPEN_MS
+    until_ms = view.clock_ms + (1_000 * row.preview.policy.idle_s if row.preview else OPEN_MS)
     return evolve(row, opening=evolve(row.opening, until_ms=until_ms)) if row.opening else row
 
 
@@ -297,6 +301,8 @@ def close(transaction: Transaction, command: commands.CloseRestore) -> Effects:
     failure = "" if row.is_opened and not (row.rehearsal and has_lapsed) else CANCELLED
     for result in row.rehearsal.results if row.rehearsal else ():
         failure = failure or result.failure[:MAX_MESSAGE]
+    if row.preview:
+        failure = command.reason[:MAX_MESSAGE]
     return _put(transaction, evolve(row, phase=RestorePhase.CLEANING, failure=failure))
 
 
@@ -352,5 +358,10 @@ def _of(volumes: frozenset[str], row: Restore) -> frozenset[str]:
 
 
 def _put(transaction: Transaction, row: Restore) -> Effects:
+    old = transaction.view.restores.get(row.id)
+    if old is not None and old.preview and not (old.is_over or row.phase.is_open):
+        row = previews.taken_apart(transaction, row)
+        if row.is_over:
+            previews.forget(transaction, row)
     transaction.put_row(Table.RESTORES, row.id, row)
     return ()

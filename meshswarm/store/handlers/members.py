@@ -10,6 +10,7 @@ from meshswarm.ids import NodeId, node_id_of
 from meshswarm.model.access import AccessRole
 from meshswarm.model.member import JoinToken, Member, MemberRole
 from meshswarm.model.node import Availability, Node, NodeState
+from meshswarm.model.preview import check_policy
 from meshswarm.store.handlers.nodes import refuse_live_volumes, remove_node
 from meshswarm.store.lookups.pools import holder_of
 from meshswarm.store.outcome import Effects
@@ -131,6 +132,8 @@ def put_client_key(transaction: Transaction, command: PutClientKey) -> Effects:
             f"a client with the role {command.access.role.value} cannot be limited to stacks",
             hint="only the role deploy can",
         )
+    if command.access.previews is not None:
+        check_policy(command.access.previews)
     member_id = node_id_of(command.public_key)
     known = transaction.view.members.get(member_id)
     if known is not None and not known.is_removed and known.name == command.name:

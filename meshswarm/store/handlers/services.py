@@ -6,6 +6,7 @@ from attrs import evolve
 
 from meshswarm.errors import Conflict, Invalid, NotFound
 from meshswarm.ids import ServiceId, Version, digest_id
+from meshswarm.model.preview import PREVIEW
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.stack import Stack, StackSpec
 from meshswarm.model.stack_revision import RevisionOutcome, StackRevision
@@ -248,6 +249,9 @@ def _put(transaction: Transaction, spec: ServiceSpec) -> str:
             f"service {spec.name} asks for {spec.replicas} replicas; at most {MAX_REPLICAS}"
         )
     autoscale.check(spec)
+    opening = view.restores.get(spec.labels.get(PREVIEW, ""))
+    if opening is not None and opening.preview and not opening.is_opened:
+        raise Conflict(f"the preview {opening.title} has ended, or has no data yet")
     present = view.service_named(spec.name)
     if present is None:
         if len(view.services) >= MAX_SERVICES:

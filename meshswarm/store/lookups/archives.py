@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from attrs import evolve, frozen
 
 from meshswarm.ids import NodeId
-from meshswarm.model.backup import TRIAL, Backup, Part
+from meshswarm.model.backup import Backup, Part
 from meshswarm.model.databases import POSTGRES, POSTGRES_HOME, database_of, startup_of
 from meshswarm.model.host_data import is_within
 from meshswarm.model.service import ServiceSpec, TaskSpec
 from meshswarm.model.volume import Mount
 from meshswarm.model.wal import Archive, ArchivedVolume
-from meshswarm.store.lookups.backups import data_name, excluded_by, newest_first
+from meshswarm.store.lookups.backups import data_name, excluded_by, is_disposable, newest_first
 from meshswarm.store.lookups.disks import can_mean
 from meshswarm.store.lookups.streams import is_archiving
 from meshswarm.store.lookups.volume_groups import sorted_groups
@@ -75,7 +75,7 @@ def _unstreamed(view: View) -> list[Database]:
     mounted: set[str] = set()
     for key, held in sorted(view.held_volumes.items()):
         service = view.service_named(held.service)
-        if service is None or service.spec.mode.is_job or TRIAL in service.spec.labels:
+        if service is None or service.spec.mode.is_job or is_disposable(service.spec):
             continue
         spec = service.spec
         mount = _data_mount(spec.task)

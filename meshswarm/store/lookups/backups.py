@@ -24,10 +24,12 @@ from meshswarm.model.backup import (
     trial_name,
 )
 from meshswarm.model.host_data import below, is_shared_data, is_within, path_of
+from meshswarm.model.preview import PREVIEW
 from meshswarm.model.service import Service, ServiceSpec
 from meshswarm.model.volume import Mount, MountKind
 from meshswarm.model.volume_backup import BackupSpec
 from meshswarm.model.volume_group import CopyState
+from meshswarm.store.lookups.previews import previews_in
 from meshswarm.store.lookups.streams import archives_in, newest_base
 from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of
@@ -142,9 +144,11 @@ def dump_of(view: View, volume: str) -> BackupSpec | None:
 def data_in(view: View) -> list[Data]:
     """Return all named volumes and written paths that tasks have used, sorted by name and node."""
     trials = {trial_name(slot, row.id) for row in view.restores.values() for slot in row.trials}
+    previews = {row.title for row, _ in previews_in(view)}
     users: dict[tuple[str, NodeId | None], list[str]] = {}
     for key, held in sorted(view.held_volumes.items()):
-        for place in places_of(held).items() if held.service not in trials else ():
+        is_temporary = held.service in trials or _stack_of(view, held.service) in previews
+        for place in () if is_temporary else places_of(held).items():
             users.setdefault(place, []).extend([key] if held.slot != RESTORED else [])
     for spec in (service.spec for service in view.services.values()):
         if not spec.mode.is_job and TRIAL not in spec.labels:
@@ -154,6 +158,11 @@ def data_in(view: View) -> list[Data]:
                     users.setdefault((data_name(mount, slot), None), []).append(slot)
     found = (_data(view, name, node_id, sorted(slots)) for (name, node_id), slots in users.items())
     return sorted((data for data in found if "{{" not in data.name), key=lambda d: (d.name, d.node))
+
+
+def _stack_of(view: View, service: str) -> str | None:
+    spec = spec_named(view, service)
+    return spec.stack if spec else service.partition("_")[0]
 
 
 def _data(view: View, name: str, node_id: NodeId | None, slots: list[str]) -> Data:
@@ -369,3 +378,8 @@ def is_trial(service: Service) -> bool:
     Its failure is not an outage. The restore, drill or opening that has started it reports that.
     """
     return TRIAL in service.spec.labels
+
+
+def is_disposable(spec: ServiceSpec) -> bool:
+    """Return whether the service is a trial or in a preview, so its data needs no protection."""
+    return TRIAL in spec.labels or PREVIEW in spec.labels

@@ -99,6 +99,8 @@ def claims(view: View, node_id: NodeId, volume: str) -> list[str]:
     for restore in view.restores.values():
         if not restore.is_over and volume.endswith(staged_name("", restore.staging)):
             return [f"the restore of {restore.title}"]
+        if not restore.is_over and restore.preview and volume in restore.sources:
+            return [f"the preview {restore.title}"]
     if (row := group_among(view, (volume,), (node_id,))) is not None and row.takeover is not None:
         return [f"the takeover of {row.title}"]
     tasks = (

@@ -28,7 +28,8 @@ def folders_of(view: View, source: GitSource) -> list[Folder]:
 
 def is_followed(view: View, source: GitSource) -> bool:
     """Return whether the leader acts for the source. A restored cluster on hold follows none."""
-    return not source.is_paused and not is_held(view)
+    parent = view.git_sources.get(source.spec.branch_of, source)
+    return not (source.is_paused or parent.is_paused or is_held(view))
 
 
 def is_mended(view: View, stack: GitStack) -> bool:

@@ -12,6 +12,7 @@ from meshswarm.formats.placeholders import partly_filled
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.volume import HeldVolumes, MountKind
 from meshswarm.store.lookups.disks import can_mean
+from meshswarm.store.lookups.previews import previews_in
 from meshswarm.store.lookups.volumes import places_of
 from meshswarm.store.view import View
 
@@ -156,7 +157,8 @@ class Owners:
     @cached_property
     def _given(self) -> set[str]:
         of_keys = (stack for member in self.view.members.values() for stack in member.access.stacks)
-        return {*self._stacks, *of_keys, *self.view.git_stacks}
+        previews = (row.title for row, _ in previews_in(self.view))
+        return {*self._stacks, *of_keys, *self.view.git_stacks, *previews}
 
     @cached_property
     def _with_placeholders(self) -> list[tuple[str, str]]:

@@ -4,6 +4,7 @@ from attrs import frozen
 
 from meshswarm.ids import NodeId
 from meshswarm.model.backup import BackupPlan, Part, Restore, RestorePhase, TrialResult
+from meshswarm.model.preview import PreviewPolicy
 from meshswarm.model.wal import ArchivedVolume
 
 
@@ -85,6 +86,16 @@ class CloseRestore:
     """Close a copy, or cancel a restore that has replaced nothing yet."""
 
     id: str
+    reason: str = ""
+    """Why a preview ends before its time."""
+
+
+@frozen(kw_only=True)
+class OpenPreview:
+    """Begin a preview with its clone, or renew its time. The effect has the id of its opening."""
+
+    name: str
+    policy: PreviewPolicy
 
 
 @frozen(kw_only=True)
@@ -118,6 +129,7 @@ BackupCommand = (
     | MarkOpened
     | RenewOpening
     | CloseRestore
+    | OpenPreview
     | EndHold
     | RecordArchive
     | ForgetArchive

@@ -91,6 +91,25 @@ class MendDrift:
     version: Version
 
 
+@frozen(kw_only=True)
+class RecordBranches:
+    """Record the commit of each branch that matches the source's pattern for previews.
+
+    `listed` is that of the source before the server was asked, so an older list is refused.
+    """
+
+    name: str
+    listed: int
+    heads: Mapping[str, str]
+
+
 GitCommand = (
-    PutSource | RemoveSource | PauseSource | SyncSource | RecordPoll | ReportAttempt | MendDrift
+    PutSource
+    | RemoveSource
+    | PauseSource
+    | SyncSource
+    | RecordPoll
+    | ReportAttempt
+    | MendDrift
+    | RecordBranches
 )

@@ -7,8 +7,8 @@ from meshswarm.actions.backups.rehearsing import release_of
 from meshswarm.errors import Conflict, Denied
 from meshswarm.features.backup.decide import rehearsals
 from meshswarm.features.backup.decide.copies import all_copies
-from meshswarm.features.backup.decide.trials import LEAST_SHARES, named_trial, trial_spec
-from meshswarm.model.backup import EXCLUDE, OPEN_MS, REHEARSAL, Rehearsal, TrialResult
+from meshswarm.features.backup.decide.trials import named_trial, trial_spec
+from meshswarm.model.backup import EXCLUDE, LEAST_SHARES, OPEN_MS, REHEARSAL, Rehearsal, TrialResult
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import FileKind, FileUse
 from meshswarm.model.network import NetworkUse, Port

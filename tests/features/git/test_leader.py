@@ -17,6 +17,7 @@ from meshswarm.features.git.leader.poller import Poller
 from meshswarm.formats.sops_files import recipient_of
 from meshswarm.model.access import Access
 from meshswarm.model.git import SyncOutcome
+from meshswarm.model.preview import PreviewPolicy
 from meshswarm.store.commands import PutStack
 from meshswarm.store.handlers.git import sources
 from meshswarm.store.lookups.databases import database_use
@@ -374,3 +375,17 @@ async def test_a_leader_without_sops_holds_up_only_the_stack_that_needs_it(
         monkeypatch.setenv("PATH", str(sops.PROGRAM.parent), prepend=os.pathsep)
         await git.settled()
         assert (git.source.trouble, image(git)) == ("", "app:1")
+
+
+async def test_matching_branches_wait_for_a_node_that_can_run_their_previews(tmp_path):
+    async with following(tmp_path) as git:
+        for branch in ("main", "mine/a", "other"):
+            git.server.commit({SHOP: idle_stack()}, branch=branch)
+        policy = PreviewPolicy(prefix="repo-", domain="pre.test")
+        await git.add("shop", previews=policy, preview_branches="m*")
+        await until(lambda: git.source.waiting)
+        assert ["mine/a"] == list(git.source.waiting)
+        assert "no node can run the preview" in git.source.waiting["mine/a"]
+        git.server.delete_branch("mine/a")
+        await git.settled()
+        await until(lambda: not git.source.waiting)

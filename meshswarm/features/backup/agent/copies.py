@@ -226,7 +226,7 @@ class LocalCopies:
     async def stage(self, row: Restore, origin: Origin, part: Part) -> None:
         """Put one part of a copy beside the present data."""
         name, is_here = part.name, origin.node_id == row.node_id
-        staged, source = _staged(row, name), row.source_of(name)
+        staged, source = row.staged(name), row.source_of(name)
         may_show = is_here and origin.kind in _IN_POOL and row.opening and not is_path(staged)
         if may_show and await self.pool.open(origin, source, row.staging, staged):
             return
@@ -275,9 +275,9 @@ class LocalCopies:
                 yield piece
 
     async def _of_staged(self, row: Restore, name: str) -> Pieces:
-        if row.trials:  # a task could exchange a folder for a link to the host meanwhile
+        if row.trials or row.preview:  # a task could exchange a folder for a link to the host
             raise Conflict("a copy is not read while a service runs on it")
-        staged = _staged(row, name)
+        staged = row.staged(name)
         place = Path(staged) if is_path(staged) else await self.data.place_of(staged) or staged
         async with aclosing(self._of_place(place, row.paths.get(name, ()))) as pieces:
             async for piece in pieces:
@@ -294,10 +294,6 @@ class LocalCopies:
         async with self.data.reading(place, is_still=True, paths=paths) as pieces:
             async for piece in pieces:
                 yield piece
-
-
-def _staged(row: Restore, name: str) -> str:
-    return staged_name(row.folders.get(name, name), row.staging)
 
 
 def _as_place(name: str) -> str | Path:

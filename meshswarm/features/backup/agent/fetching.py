@@ -72,6 +72,7 @@ class Fetcher:
                 for folder in row.folders.values():
                     await asyncio.to_thread(require_outside, restic, Path(folder))
                 await self._discard(row)
+                await self._check_free(row)
                 for name in row.empties:
                     await self._stage_empty(row, name)
                 for part in row.parts:
@@ -98,17 +99,32 @@ class Fetcher:
     async def _discard(self, row: Restore) -> None:
         for attempt in (evolve(row, attempt=number + 1) for number in range(row.attempt)):
             for name in row.names if row.trials or not row.is_drill else ():
-                staged = staged_name(row.folders.get(name, name), attempt.staging)
+                staged = attempt.staged(name)
                 if name in row.folders:
                     await asyncio.to_thread(
                         host_folders.discard, Path(row.folders[name]), attempt.staging
                     )
+                elif row.preview:
+                    await self._discard_of_preview(row, staged)
                 else:
                     with suppress(NotFound):  # an engine on a full disk removes only empty volumes
                         await self.data.empty(staged)
                         await self.data.remove(staged)
             if row.opening and row.origin and self.copies is not None:
                 await self.copies.pool.close(attempt.staging)
+
+    async def _check_free(self, row: Restore) -> None:
+        """Raise `Conflict` if the engine has a volume that a preview would take for its clone."""
+        for name in row.names if row.preview else ():
+            if await self.data.labels(name) is not None:
+                raise Conflict(f"{self.data.node_name} has another volume with the name {name}")
+
+    async def _discard_of_preview(self, row: Restore, name: str) -> None:
+        """Remove a volume of a preview. One that this node has not created is somebody else's."""
+        if name in await self.data.own_names():
+            if name not in row.sources:  # a clone is deleted as a whole
+                await self.data.empty(name)
+            await self.data.remove(name)
 
     async def _stage_empty(self, row: Restore, name: str) -> None:
         if name in row.folders:

@@ -7,7 +7,7 @@ from attrs import evolve
 from meshswarm.errors import Conflict, Unavailable
 from meshswarm.formats import cron
 from meshswarm.ids import NodeId
-from meshswarm.model.backup import TRIAL, BackupPlan, Part, PartKind, trial_name
+from meshswarm.model.backup import BackupPlan, Part, PartKind, trial_name
 from meshswarm.model.backup_messages import SaveOrder, TaskCommand
 from meshswarm.model.databases import POSTGRES, database_of
 from meshswarm.model.entry import ENTRY
@@ -24,6 +24,7 @@ from meshswarm.store.lookups.backups import (
     data_in,
     dump_of,
     excluded_by,
+    is_disposable,
     newest_with,
     spec_named,
 )
@@ -161,14 +162,15 @@ def with_unnamed(view: View) -> dict[str, HeldVolumes]:
             continue
         spec = service.spec
         is_single = spec.mode is Mode.REPLICATED and spec.replicas <= 1 and held.slot == "1"
-        if is_single and TRIAL not in spec.labels and spec.name != ENTRY:
+        if is_single and not is_disposable(spec) and spec.name != ENTRY:
             found[spec.name] = held
     return found
 
 
 def never_saved(view: View) -> list[str]:
     """Return the services whose unnamed volumes no backup saves. Jobs and drills keep no data."""
-    lasting = {service.id for service in view.services.values() if not service.spec.mode.is_job}
+    services = view.services.values()
+    lasting = {x.id for x in services if not (x.spec.mode.is_job or is_disposable(x.spec))}
     names = {held.service for held in view.held_volumes.values() if held.unnamed_of in lasting}
     trials = {trial_name(trial, row.id) for row in view.restores.values() for trial in row.trials}
     return sorted(names - with_unnamed(view).keys() - trials)

@@ -33,6 +33,7 @@ from meshswarm.model.volume import MountKind
 from meshswarm.model.volume_backup import VOLUME_NAME
 from meshswarm.model.volume_group import VolumeGroup
 from meshswarm.store.lookups.backups import Data, data_name, newest_with, part_for, plan_of
+from meshswarm.store.lookups.previews import check_clone_node
 from meshswarm.store.lookups.volume_groups import sorted_groups
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.topics.volume_groups import DropSnapshot
@@ -153,13 +154,7 @@ def clone_node(view: View, group: VolumeGroup) -> Node:
     """Return the group's primary. Raises `Conflict` if a clone could harm production there."""
     if is_lost(view, group.primary):
         raise Conflict(f"{name_of(view, group.primary)} is down")
-    node = view.nodes[group.primary]
-    if not node.is_wired:
-        raise Conflict(f"{node.name} is outside the overlay, so the copy could reach its host")
-    if low := node.description.low_volume_pool or node.description.low_disk:
-        raise Conflict(f"{node.name} is low on disk space", details=[low])
-    if node.description.ran_out_of_memory:
-        raise Conflict(f"{node.name} has recently run out of memory")
+    check_clone_node(node := view.nodes[group.primary])
     return node
 
 
@@ -243,7 +238,8 @@ def left_empty(view: View, row: Restore, specs: Sequence[ServiceSpec]) -> Iterat
 
 def unused_snapshots(view: View, now_ms: float) -> list[DropSnapshot]:
     """Return the commands that drop the snapshots which the clients of rehearsals have left."""
-    used = {row.origin.key for row in view.restores.values() if row.origin and row.phase.is_open}
+    rows = (row for row in view.restores.values() if not (row.preview and row.is_opened))
+    used = {row.origin.key for row in rows if row.origin and row.phase.is_open}
     return [
         DropSnapshot(id=row.id, name=snapshot.name)
         for row in sorted_groups(view)

@@ -7,10 +7,17 @@ from attrs import evolve
 
 from meshswarm.control.services.host_names import name_in_slot
 from meshswarm.errors import Conflict, Unavailable
-from meshswarm.model.backup import DRILL, TRIAL, Opening, Restore, trial_name
+from meshswarm.model.backup import (
+    DRILL,
+    LOWEST_PRIORITY,
+    TRIAL,
+    YIELDING,
+    Opening,
+    Restore,
+    trial_name,
+)
 from meshswarm.model.host_data import SPECIAL_FILES, is_of_host, is_within, path_of, paths_in
 from meshswarm.model.network import NetworkMode, NetworkUse
-from meshswarm.model.oom_scores import EXPENDABLE
 from meshswarm.model.placement import Placement
 from meshswarm.model.powers import HARMLESS_OPTIONS, powers_of
 from meshswarm.model.probe import Probes
@@ -28,17 +35,11 @@ from meshswarm.model.service import (
 )
 from meshswarm.model.task import Health, Reason, Task, TaskState
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.model.volume_transfer import staged_name
 from meshswarm.store.lookups.backups import data_name, spec_named
 from meshswarm.store.view import View
 
 START_S = 600.0
 """How long a trial may take to become healthy, beyond the start period of its health check."""
-
-LOWEST_PRIORITY = -(2**31)
-
-LEAST_SHARES = 2
-"""The lowest weight of a container among those that compete for the CPUs."""
 
 _OPTIONS = HARMLESS_OPTIONS - {"mac_address", "dns", "dns_opt", "dns_search"} | {
     "cap_add",
@@ -141,12 +142,11 @@ def _for_release(trial: ServiceSpec, spec: ServiceSpec, row: Restore) -> Service
         for key in ("pre_start", "post_start")
         if key in spec.task.options
     }
-    yielding = {"oom_score_adj": EXPENDABLE, "oom_kill_disable": False, "cpu_shares": LEAST_SHARES}
     task = evolve(
         trial.task,
         probes=spec.task.probes,
         reservations=spec.task.reservations,
-        options={**trial.task.options, **hooks, **yielding},
+        options={**trial.task.options, **hooks, **YIELDING},
     )
     if (main := spec.task.network_service) and slot_in(row, main):
         main = trial_name(slot_in(row, main), row.id)
@@ -181,7 +181,7 @@ def _for_client(task: TaskSpec, opening: Opening) -> TaskSpec:
 
 def _mount(spec: ServiceSpec, mount: Mount, name: str, row: Restore) -> Mount | None:
     if name in row.names:
-        staged = staged_name(row.folders.get(name, name), row.staging)
+        staged = row.staged(name)
         own = Mount(kind=MountKind.VOLUME, target=mount.target, read_only=mount.read_only)
         if name in row.folders:
             source, label = f"{staged}/{mount.subpath}".rstrip("/"), mount.selinux

@@ -8,6 +8,7 @@ from functools import partial
 
 from meshswarm.errors import MeshswarmError
 from meshswarm.features.backup.decide.orders import daily_snapshots, next_backup_ms, next_drill_ms
+from meshswarm.features.backup.decide.previews import ending_previews
 from meshswarm.features.backup.decide.rehearsals import unused_snapshots
 from meshswarm.features.backup.decide.restores import plan_drills
 from meshswarm.features.backup.leader.backups import back_up
@@ -76,6 +77,8 @@ class BackupKeeper:
         for row in view.restores.values():
             if row.opening and row.phase.is_open and row.opening.until_ms < now_ms:
                 due[f"closing {row.id}"] = partial(session.propose, CloseRestore(id=row.id))
+        for ending in ending_previews(view):
+            due[f"closing {ending.id}"] = partial(session.propose, ending)
         for command in (*unused_snapshots(view, now_ms), *daily_snapshots(view, now_ms)):
             due[_title_of(command)] = partial(session.propose, command)
         if (plan := plan_of(view)) is None:

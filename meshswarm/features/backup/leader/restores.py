@@ -23,6 +23,7 @@ from meshswarm.formats.wording import seconds
 from meshswarm.ids import Version
 from meshswarm.model.backup import (
     TRIAL,
+    Origin,
     Rehearsal,
     Restore,
     RestorePhase,
@@ -75,6 +76,9 @@ done
 
 LAST_WAL_S = 30.0
 """How long a restore waits for the WAL of the data that it replaces, and retains anyway."""
+
+SNAPSHOT_S = 60.0
+"""How long a preview waits for the snapshot that it clones."""
 
 PLACING_S = 30.0
 """How long the trial of a rehearsal may wait for free capacity."""
@@ -131,6 +135,8 @@ async def _prepare(session: Session, row: Restore) -> None:
         specs = filter(None, (spec_named(session.view, x.rpartition(".")[0]) for x in row.slots))
         images = (images_needed(x.task)[0] for x in specs if database_of(x.task) == POSTGRES)
         order = evolve(order, image=next(images, None) if lines else None)
+    if row.preview and row.origin:
+        await _await_snapshot(session, row, row.origin)
     _check_node(session.view, row)
     await session.order(row.node_id, FETCH, order)
     if row.trials:
@@ -145,6 +151,25 @@ async def _prepare(session: Session, row: Restore) -> None:
         await _try(session, row, slot, spec)
         if not row.is_joint:
             await _end_trials(session, row)
+
+
+async def _await_snapshot(session: Session, row: Restore, origin: Origin) -> None:
+    """Wait until the primary has taken the snapshot that a preview clones."""
+    group_id, _, name = origin.key.partition("/")
+
+    def is_taken(view: View) -> bool:
+        group = view.volume_sets.get(group_id)
+        kept = [snapshot for snapshot in group.kept if snapshot.name == name] if group else []
+        if group is None or group.primary != row.node_id or not kept:
+            raise Conflict("the data that it was to clone has moved")
+        return kept[0].is_taken
+
+    try:
+        async with asyncio.timeout(SNAPSHOT_S):
+            await session.until(is_taken)
+    except TimeoutError:
+        node = name_of(session.view, row.node_id)
+        raise Conflict(f"{node} has not taken a snapshot within {seconds(SNAPSHOT_S)}") from None
 
 
 async def _open(session: Session, row: Restore) -> None:
@@ -299,7 +324,11 @@ async def _end_trials(session: Session, row: Restore) -> None:
             await session.propose(RemoveService(service_id=service.id))
 
     def are_gone(view: View) -> bool:
-        return is_lost(view, row.node_id) or not any(tasks_of(view, row, s) for s in row.trials)
+        if is_lost(view, row.node_id):
+            return True
+        if row.preview and not row.is_over:
+            return not any(task.stack == row.title for task in view.tasks_on(row.node_id))
+        return not any(tasks_of(view, row, slot) for slot in row.trials)
 
     await session.until(are_gone)
 
@@ -323,6 +352,8 @@ async def _clean(session: Session, row: Restore) -> None:
         await _advance(session, row, RestorePhase.LEFT)
         return
     except MeshswarmError as error:  # `volume prune --all` removes what is left
+        if row.preview:  # the next preview with this name must not find the data
+            raise
         log.warning("the staged data of restore %s is left: %s", row.id, error.message)
     await _advance(session, row, RestorePhase.OVER)
 

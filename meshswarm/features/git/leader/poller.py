@@ -28,6 +28,7 @@ from meshswarm.errors import (
     WaitTimedOut,
 )
 from meshswarm.features.git.decide import polls
+from meshswarm.features.git.leader.branches import Branches
 from meshswarm.features.git.leader.children import Children
 from meshswarm.features.git.leader.keys import opened_login
 from meshswarm.features.git.program.clone import Clone
@@ -85,6 +86,10 @@ class Poller:
         async with asyncio.TaskGroup() as group:
             for folder in self._first.spec.folders:
                 group.create_task(self._run_attempts(folder), name="git stack")
+            if self._first.spec.previews is not None:
+                branches = Branches(self._manager, self._first, self._folder / "clone")
+                group.create_task(branches.follow(), name="git branches")
+                group.create_task(branches.tell(), name="git statuses")
             while True:
                 source = self._source
                 pause_s = await self._poll(source)

@@ -93,6 +93,19 @@ class Clone:
             raise no_branch(self.url, branch)
         return branch, found[1]
 
+    async def heads(self) -> dict[str, str]:
+        """Return the commit of each branch. Branches that `fetch` would refuse are left out."""
+        with self._explained():
+            words = _git(Path(os.devnull), "ls-remote", "--heads")
+            output = await self._ask(words, "refs/heads/*", HEAD_S)
+        found = {}
+        pattern = rf"(?m)^({_ID.pattern})\trefs/heads/(.+)$"
+        for commit, branch in re.findall(pattern, output.decode(errors="surrogateescape")):
+            with suppress(Invalid):
+                check_branch(branch)
+                found[branch] = commit
+        return found
+
     async def fetch(self, branch: str) -> Commit:
         """Download the branch's newest commit without its history, and return the commit."""
         check_branch(branch := branch or (await self.head(""))[0])

@@ -20,8 +20,10 @@ from meshswarm.model.git import (
     SourceSpec,
     SyncOutcome,
 )
+from meshswarm.model.preview import check_policy
 from meshswarm.store.handlers.stack_revisions import restore_file
 from meshswarm.store.lookups.git import find_source, is_followed, is_mended, stacks_of
+from meshswarm.store.lookups.previews import preview_named
 from meshswarm.store.lookups.stack_revisions import content_digest, kept_file
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics.git import (
@@ -58,7 +60,7 @@ def check_source(view: View, spec: SourceSpec) -> None:
         raise Invalid(f"a git source has 1 to {MAX_FOLDERS} stacks")
     if not MIN_POLL_S <= spec.poll_s <= MAX_POLL_S:
         raise Invalid(f"the time between polls must be {MIN_POLL_S} s to one day")
-    for text in (spec.url, spec.branch, spec.build_on, *paths):
+    for text in (spec.url, spec.branch, spec.build_on, spec.preview_branches, *paths):
         if len(text) > MAX_TEXT or not text.isprintable():
             raise Invalid(f"{text[:40]!r} must have at most {MAX_TEXT} printable characters")
     for name in (spec.name, *stacks, *spec.access.stacks):
@@ -75,12 +77,16 @@ def _check_stacks(view: View, spec: SourceSpec, stacks: list[str]) -> None:
     role, limit = spec.access.role, spec.access.stacks
     if role is AccessRole.VIEW or (limit and role is AccessRole.ADMIN):
         raise Invalid("a git source needs the role deploy or admin, and admin cannot be limited")
+    if spec.previews is not None:
+        check_policy(spec.previews)
     hint = "give the stack another name with --path NAME=FOLDER"
     for name in stacks:
         if stacks.count(name) > 1:
             raise Invalid(f"two folders would be the stack {name}", hint=hint)
         if (row := view.git_stacks.get(name)) is not None and row.source != spec.name:
             raise Conflict(f"stack {name} follows the git source {row.source} already", hint=hint)
+        if preview_named(view, name) and not spec.branch_of:
+            raise Conflict(f"stack {name} is a preview", hint=hint)
         if spec.access.stacks and name not in spec.access.stacks:
             raise Invalid(f"git source {spec.name} would have no right to its stack {name}")
 
@@ -105,10 +111,18 @@ def put_source(transaction: Transaction, command: PutSource) -> Effects:
     source = old or GitSource(spec=spec, id=digest_id("git source", spec.name, view.index))
     is_same = old is not None and (old.spec.url, old.spec.branch) == (spec.url, spec.branch)
     source = evolve(source, spec=spec, branch=source.branch if is_same else spec.branch)
+    if old is not None and _previewed(old.spec) != _previewed(spec):
+        source = evolve(source, branches=None, waiting={}, listed=view.index)
     unapplied = (SyncOutcome.PENDING, SyncOutcome.REFUSED)
     again = (row for row in stacks_of(view, source) if row.outcome in unapplied and not row.held_by)
     _read_again(transaction, source, again)
     return ((spec.name, "changed" if old else "added"),)
+
+
+def _previewed(spec: SourceSpec) -> tuple[object, ...]:
+    """Return the settings whose change lets all branches have their turn for a preview again."""
+    policy = spec.previews
+    return (spec.url, spec.preview_branches, *policy.terms) if policy else ()
 
 
 def remove_source(transaction: Transaction, command: RemoveSource) -> Effects:

@@ -1,0 +1,1 @@
+"""Open previews, and fit a project to run as one."""

@@ -1,0 +1,135 @@
+"""Confine the services of previews. The rules hold for every client, admins included."""
+
+from collections.abc import Iterable, Iterator
+
+from attrs import evolve
+
+from meshswarm.entry.labels import Labelled, site_of
+from meshswarm.entry.services import NETWORK, hosts_of, labels_of, tls_secrets
+from meshswarm.errors import Denied
+from meshswarm.formats.wording import listed
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.backup import LOWEST_PRIORITY, YIELDING, Restore
+from meshswarm.model.entry import ENTRY
+from meshswarm.model.network import CLOSED, NetworkUse
+from meshswarm.model.placement import Placement
+from meshswarm.model.powers import grants_for
+from meshswarm.model.preview import PREVIEW, PreviewPolicy
+from meshswarm.model.service import Comparison, Constraint, Mode, ServiceSpec
+from meshswarm.model.volume import LostNode, MountKind
+from meshswarm.store.commands import PutStack, ScaleService, Simple
+from meshswarm.store.lookups.owners import Owners, uses_of
+from meshswarm.store.lookups.previews import preview_named
+from meshswarm.store.topics.backups import OpenPreview
+from meshswarm.store.view import View
+
+HINT = "meshswarm help previews"
+
+_LEFT_OUT = ("logging", "mac_address", "cpu_rt_period", "cpu_rt_runtime", "blkio_config")
+"""The options that could send data out, or take the node's time from other stacks."""
+
+
+def confined(spec: ServiceSpec, row: Restore) -> ServiceSpec:
+    """Return the service as the preview runs it: once, on its node, and yielding to all others."""
+    assert row.preview is not None, "only previews are confined"
+    task, is_closed = spec.task, not row.preview.policy.has_internet
+    uses = task.networks
+    has_own = any(use.name != ENTRY for use in uses)
+    if not (has_own or task.network_mode or task.network_service):  # other networks are not closed
+        uses = (NetworkUse(name=f"{row.title}_default"), *uses)
+    ending = CLOSED if is_closed else ""
+    networks = (
+        NETWORK
+        if use.name == ENTRY
+        else NetworkUse(
+            name=use.name.removesuffix(CLOSED) + ending,
+            aliases=use.aliases,
+            internal=use.internal or is_closed,
+        )
+        for use in uses
+    )
+    options = {key: value for key, value in task.options.items() if key not in _LEFT_OUT}
+    task = evolve(
+        task,
+        ports=(),
+        networks=tuple(networks),
+        devices=(),
+        options={**options, **YIELDING},
+        placement=Placement(),
+        constraints=(Constraint(key="node.id", comparison=Comparison.EQUAL, value=row.node_id),),
+        stop_after_s=None,
+        stop_grace_period_s=min(task.stop_grace_period_s, 10),
+    )
+    return evolve(
+        spec,
+        mode=Mode.REPLICATED_JOB if spec.mode.is_job else Mode.REPLICATED,
+        replicas=min(spec.replicas, 1),
+        labels={**spec.labels, PREVIEW: row.id},
+        priority=LOWEST_PRIORITY,
+        on_lost_node=LostNode.WAIT,
+        standby=None,
+        backup=None,
+        autoscale=None,
+        task=task,
+    )
+
+
+def check_previews(
+    command: Simple, specs: Iterable[ServiceSpec], client: str, access: Access, view: View
+) -> None:
+    """Raise `Denied` if the command, which leads to `specs`, breaks a rule of previews."""
+    is_admin = access.role is AccessRole.ADMIN
+    if isinstance(command, OpenPreview) and not is_admin and command.policy != access.previews:
+        raise Denied(f"no admin has allowed {client} such previews", hint=HINT)
+    if not any(row.preview for row in view.restores.values()):
+        return
+    if isinstance(command, ScaleService) and (service := view.services.get(command.service_id)):
+        specs = [evolve(service.spec, replicas=command.replicas)]
+    is_preview = isinstance(command, PutStack) and preview_named(view, command.spec.name)
+    if isinstance(command, PutStack) and is_preview and any(x.schedule for x in command.spec.jobs):
+        raise Denied(f"the preview {command.spec.name} may have no scheduled jobs", hint=HINT)
+    owners = Owners(view)
+    for spec in specs:
+        if row := preview_named(view, owners.of_spec(spec)):
+            check_spec(spec, row, owners)
+
+
+def check_spec(spec: ServiceSpec, row: Restore, owners: Owners) -> None:
+    """Raise `Denied` if a service of the preview could reach beyond it."""
+    assert row.preview is not None, "only previews are confined"
+    if why := next(_trespasses(spec, row, row.preview.policy, owners), ""):
+        raise Denied(f"{spec.name} is part of a preview, so it {why}", hint=HINT)
+
+
+def _trespasses(
+    spec: ServiceSpec, row: Restore, policy: PreviewPolicy, owners: Owners
+) -> Iterator[str]:
+    if powers := grants_for(spec.task):
+        yield f"may have no power over its host ({listed(sorted(powers))})"
+    if spec != confined(spec, row):
+        yield "must keep its replica, node, priority and networks, without ports or a standby"
+    used = [named for named, _ in uses_of(spec) if named != ("network", ENTRY)]
+    used += (("secret", name) for name in tls_secrets(spec))
+    used += [("service", spec.task.main_service)] if spec.task.main_service else []
+    for kind, name in used:
+        is_named_so = name.startswith(f"{row.title}_") and "{{" not in name
+        if not is_named_so or owners.of(kind, name) != row.title:
+            yield f"may not use the {kind} {name:.100}"
+    for mount in spec.task.mounts:
+        if mount.kind is MountKind.VOLUME and (mount.driver or mount.driver_options):
+            yield f"may not have a driver for its volume at {mount.target:.100}"
+    if (labelled := labels_of(spec)) is not None:
+        yield from _by_routes(labelled, row, policy)
+
+
+def _by_routes(labelled: Labelled, row: Restore, policy: PreviewPolicy) -> Iterator[str]:
+    site = site_of(labelled)
+    if any(router.rule.is_open for router in site.routers):
+        yield "may only have routes for its own hosts"
+    for host in sorted(hosts_of(labelled)):
+        if not policy.is_host_of(row.title, host):
+            yield f"may not answer at {host}"
+    has_url = any(balancer.url for balancer in site.balancers.values())
+    calls_out = has_url or any("forwardauth" in options for options in site.middlewares.values())
+    if calls_out and not policy.has_internet:
+        yield "may not let the entry send requests to another server"

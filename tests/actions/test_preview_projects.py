@@ -1,0 +1,146 @@
+"""What a Compose file becomes in a preview."""
+
+import os
+import subprocess
+
+import pytest
+from attrs import evolve
+
+from meshswarm.actions.events import ignore
+from meshswarm.actions.previews.fitting import fitted
+from meshswarm.actions.previews.passwords import with_own_passwords
+from meshswarm.actions.stacks.prepare import USUAL, checked_stack
+from meshswarm.actions.stacks.project import find_project, load
+from meshswarm.entry.labels import site_of
+from meshswarm.entry.services import route_ports, served_labels
+from meshswarm.errors import Conflict, Denied, Invalid
+from meshswarm.model.file import FileKind
+from meshswarm.model.service import TaskSpec
+from meshswarm.store.command_access import check_command
+from meshswarm.store.commands import PutStack
+from tests.support.build_projects import write
+from tests.support.previews import CI, PreviewWorld
+
+HOST = "pr-1.pre.example.org"
+SHOP = """
+x-meshswarm: {standby: auto}
+services:
+  web:
+    image: web
+    ports: ["8000:8000"]
+    environment: {URL: "https://${PREVIEW_HOST:-shop.example.org}", KEY: "${KEY:-none}"}
+    secrets: [password, stripe]
+    volumes: [".:/app:ro", "uploads:/uploads"]
+    networks: [default, proxy]
+    deploy: {replicas: 3, placement: {constraints: [node.labels.big==yes]}}
+    x-meshswarm: {http: {host: [shop.example.org, www.example.org]}}
+  api:
+    image: api
+    labels:
+      traefik.http.routers.api.rule: Host(`shop.example.org`) && PathPrefix(`/api`)
+      traefik.http.routers.admin.rule: Host(`admin.example.org`)
+      traefik.http.routers.admin.middlewares: auth
+      traefik.http.middlewares.auth.basicauth.users: a:b
+  db:
+    image: postgres:17
+    environment: {POSTGRES_PASSWORD_FILE: /run/secrets/password}
+    secrets: [password]
+    volumes: ["data:/var/lib/postgresql/data"]
+jobs:
+  mail: {image: web, triggers: {schedule: ["0 3 * * *"]}}
+volumes: {data: {name: shop_data}, uploads: {external: true}}
+networks: {proxy: {external: true}}
+secrets: {password: {file: password.txt, name: shop_password}, stripe: {external: true}}
+"""
+PRIVATE = {".env": "KEY=of-production\n", "password.txt": "of-production"}
+
+
+def as_preview(folder, text=SHOP, stored=(), **files):
+    """Return the fitted project and its warnings, once a manager would accept it from the key."""
+    write(folder, {"compose.yaml": text, **PRIVATE, **files})
+    world = PreviewWorld()
+    project = evolve(find_project(str(folder), name="pr-1"), preview_host=HOST)
+    loaded, warnings = fitted(load(project), world.open(), stored)
+    check_command(PutStack(spec=loaded.spec), "ci", CI, world.view)
+    return loaded, warnings
+
+
+def routes(spec):
+    routers = site_of(served_labels(spec)).routers
+    return {(x.rule.text, x.middlewares) for x in routers if "https" in x.schemes}
+
+
+def test_an_ordinary_file_runs_as_a_preview_with_nothing_of_production_but_its_data(tmp_path):
+    loaded, warnings = as_preview(tmp_path)
+    api, db, web = loaded.spec.services
+    assert {"URL": f"https://{HOST}", "KEY": "none"} == web.task.environment
+    assert not any(b"of-production" in file.data for file in loaded.files)
+    secrets = {x.name: len(x.data) for x in loaded.files if x.kind is FileKind.SECRET}
+    assert {"pr-1_password": 48, "pr-1_stripe": 48} == secrets
+    assert ({(f"Host(`{HOST}`)", ())}, (8000,)) == (routes(web), route_ports(web))
+    of_admin = ("Host(`pr-1--2.pre.example.org`)", ("auth",))
+    assert {(f"Host(`{HOST}`) && PathPrefix(`/api`)", ()), of_admin} == routes(api)
+    assert [("pr-1_data", True)] == [(x.source, x.external) for x in db.task.mounts]
+    assert [("pr-1_default.closed", True)] == [(x.name, x.internal) for x in db.task.networks]
+    assert "ALTER ROLE" in db.task.entrypoint[2]
+    assert [(None, True)] == [(job.schedule, job.is_manual) for job in loaded.spec.jobs]
+    assert ["the preview has none of production's data in pr-1_uploads"] == warnings
+
+
+def test_secrets_keep_their_values_unless_the_previews_variables_set_them(tmp_path):
+    own = {"preview.env": "KEY=test\nPREVIEW_SECRET_STRIPE=sk_test\n"}
+    loaded, _ = as_preview(tmp_path, stored={"pr-1_password", "pr-1_stripe"}, **own)
+    secrets = {x.name: x.data for x in loaded.files if x.kind is FileKind.SECRET}
+    assert {"pr-1_stripe": b"sk_test"} == secrets
+    assert "test" == loaded.spec.services[-1].task.environment["KEY"]
+
+
+def test_a_stack_without_routes_answers_at_its_first_published_port(tmp_path):
+    text = "services: {db: {image: redis, ports: [6379]}, web: {image: w, ports: ['80:3000']}}"
+    db, web = as_preview(tmp_path, text)[0].spec.services
+    assert (None, (3000,), ()) == (served_labels(db), route_ports(web), web.task.ports)
+
+
+def test_a_database_whose_password_cannot_be_set_is_named(tmp_path):
+    text = "services: {db: {image: mongo, volumes: ['data:/data/db']}}\nvolumes: {data: }"
+    (warning,) = as_preview(tmp_path, text)[1]
+    assert "pr-1_db still expects the passwords of production" in warning
+
+
+@pytest.mark.parametrize(
+    ("more", "error"),
+    [
+        ("privileged: true", Denied),
+        ("volumes: ['/var/run/docker.sock:/s']", Denied),
+        ("network_mode: host", Denied),
+        ("configs: [shop_settings]", Denied),
+        ("env_file: .env", Invalid),
+        ("volumes: ['./password.txt:/p:ro']", Invalid),
+    ],
+)
+def test_a_file_that_asks_for_more_is_refused(tmp_path, more, error):
+    text = f"services: {{web: {{image: w, secrets: [p], {more}}}}}\n"
+    text += "secrets: {p: {file: password.txt}}\nconfigs: {shop_settings: {external: true}}"
+    with pytest.raises(error, match=r"part of a preview|compose\.yaml"):
+        as_preview(tmp_path, text)
+
+
+def test_a_plain_deploy_cannot_bring_the_real_secrets_into_a_preview(tmp_path):
+    loaded, _ = as_preview(tmp_path, "services: {web: {image: w}}")
+    world = PreviewWorld()
+    world.open()
+    world.do(PutStack(spec=loaded.spec))
+    with pytest.raises(Conflict, match="pr-1 is a preview"):
+        checked_stack(world.view, load(find_project(str(tmp_path), name="pr-1")), USUAL, ignore)
+
+
+def test_postgres_gets_a_password_with_quotes_as_text(tmp_path):
+    program = '#!/bin/sh\n[ "$2" != --single ] || exec cat >&2\necho "$@"'
+    write(tmp_path, {"docker-entrypoint.sh": program, "PG_VERSION": "17", "secret": "a'$(b)\\n\n"})
+    (tmp_path / "docker-entrypoint.sh").chmod(0o755)
+    variables = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "PGDATA": str(tmp_path)}
+    variables |= {"POSTGRES_USER": 'a"b', "POSTGRES_PASSWORD_FILE": str(tmp_path / "secret")}
+    words = with_own_passwords(TaskSpec(image="postgres:17")).entrypoint
+    done = subprocess.run(words, env=variables, capture_output=True, text=True, check=True)
+    assert "ALTER ROLE \"a\"\"b\" PASSWORD 'a''$(b)\\n'\n" == done.stderr
+    assert "postgres\n" == done.stdout

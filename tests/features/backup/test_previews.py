@@ -1,0 +1,203 @@
+"""How a preview begins and ends, and what its key can reach."""
+
+import pytest
+from attrs import evolve
+
+from meshswarm.errors import Denied, Unavailable
+from meshswarm.features.backup.decide.previews import ending_previews
+from meshswarm.features.backup.decide.rehearsals import unused_snapshots
+from meshswarm.model.access import Access, AccessRole
+from meshswarm.model.backup import OPEN_MS, RestorePhase
+from meshswarm.model.file import FileKind, FileUse
+from meshswarm.model.job import JobSpec, Schedule
+from meshswarm.model.network import NetworkMode, NetworkUse, Port
+from meshswarm.model.service import Mode
+from meshswarm.model.stack import StackSpec
+from meshswarm.model.volume import Mount, MountKind
+from meshswarm.model.volume_group import StandbyPolicy
+from meshswarm.reports.problems.listing import problems_in, problems_of
+from meshswarm.store.command_access import check_command
+from meshswarm.store.commands import PutConfig, PutService, PutStack, RemoveStack, ScaleService
+from meshswarm.store.guards.own_stacks import own_view
+from meshswarm.store.guards.previews import confined
+from meshswarm.store.lookups.backups import data_in
+from meshswarm.store.news import known_to
+from meshswarm.store.topics.backups import CloseRestore, OpenPreview
+from meshswarm.store.topics.volume_groups import MoveVolumeGroup
+from meshswarm.store.versions import Behind
+from tests.support.previews import CI, POLICY, PreviewWorld
+from tests.support.standby_world import A, B, stateful
+
+
+def db_of(row):
+    spec = stateful(f"{row.title}_db", f"{row.title}_data", f"{row.title}_cache")
+    return confined(evolve(spec, stack=row.title), row)
+
+
+def running():
+    world = PreviewWorld()
+    world.put("pr-1", db_of(world.open()))
+    return world
+
+
+def opening(name, **changes):
+    return OpenPreview(name=name, policy=evolve(POLICY, **changes))
+
+
+def test_a_preview_clones_a_snapshot_on_the_primary_and_then_lets_it_go():
+    world = PreviewWorld()
+    world.do(opening("pr-1"))
+    row, (kept,) = world.preview(), world.row.kept
+    assert (A.id, {"pr-1_data": "shop_data"}) == (row.node_id, row.sources)
+    assert f"{world.row.id}/{kept.name}" == row.origin.key
+    assert "no data yet" in world.refusal(PutService(spec=db_of(row)))
+    later_ms = world.now_ms + 2 * OPEN_MS
+    assert [] == unused_snapshots(world.view, later_ms)
+    world.wait(5_000)
+    again = world.open()
+    assert (row.id, row.opening.until_ms + 5_000) == (again.id, again.opening.until_ms)
+    assert [kept.name] == [drop.name for drop in unused_snapshots(world.view, later_ms)]
+
+
+def test_a_pattern_never_reaches_a_stack_that_is_not_a_preview():
+    world = running()
+    for stack in ("pr-app", "pr-gone", "pr-2_x"):
+        world.put(stack, stateful(f"{stack}_db", f"{stack}_data", standby=None))
+    world.do(RemoveStack(name="pr-gone"))
+    world.do(PutConfig(name="pr-3_settings", data=b"x"))
+    for name in ("pr-app", "pr-gone", "pr-2", "pr-3"):
+        assert "is not a preview" in world.refusal(opening(name))
+        with pytest.raises(Denied):
+            check_command(RemoveStack(name=name), "ci", CI, world.view)
+    for name in ("shop", "pr-", "pr-1_db", "pr-1--2", "pr-A", "pr-1\n", "pr-" + "x" * 48):
+        assert "not a valid name" in world.refusal(opening(name))
+    assert ["pr-1"] == list(own_view(world.view, CI).stacks)
+    check_command(RemoveStack(name="pr-1"), "ci", CI, world.view)
+    world.do(RemoveStack(name="pr-1"))
+    world.clean()
+    world.put("pr-1", stateful("pr-1_db", standby=None))
+    assert [] == list(own_view(world.view, CI).stacks)
+
+
+def test_only_the_word_of_an_admin_lets_a_key_have_data():
+    world, bare = running(), evolve(CI, previews=evolve(POLICY, data_of=""))
+    check_command(opening("pr-2"), "ci", CI, world.view)
+    for access in (bare, Access(role=AccessRole.DEPLOY), evolve(CI, previews=None)):
+        with pytest.raises(Denied, match="no admin has allowed"):
+            check_command(opening("pr-2"), "ci", access, world.view)
+    with pytest.raises(Denied, match="no admin has allowed"):
+        check_command(opening("pr-2", has_internet=True), "ci", CI, world.view)
+    assert "another key" in world.refusal(opening("pr-1", data_of=""))
+    assert [] == list(own_view(world.view, bare).stacks)
+
+
+def volume(name, **fields):
+    return (Mount(kind=MountKind.VOLUME, source=name, target="/x", **fields),)
+
+
+def route(rule, **more):
+    return {"traefik.http.routers.web.rule": rule, **more}
+
+
+OWN = "Host(`pr-1.pre.example.org`)"
+TASKS = [
+    {"ports": (Port(target=80, published=8080),)},
+    {"mounts": volume("shop_data", external=True)},
+    {"mounts": volume("pr-2_data")},
+    {"mounts": volume("pr-1_nfs", driver_options={"type": "nfs", "device": ":/shop"})},
+    {"mounts": (Mount(kind=MountKind.BIND, source="/srv", target="/srv", read_only=True),)},
+    {"files": (FileUse(kind=FileKind.SECRET, source="shop_password", target="/p"),)},
+    {"networks": (NetworkUse(name="pr-1_default"),)},
+    {"networks": (NetworkUse(name="shared", internal=True),)},
+    {"networks": ()},
+    {"networks": (), "network_mode": NetworkMode.HOST},
+    {"networks": (), "network_service": "shop_db"},
+    {"constraints": ()},
+    {"labels": route("Host(`shop.example.org`)")},
+    {"labels": route("Host(`pr-2.pre.example.org`)")},
+    {"labels": route("PathPrefix(`/`)")},
+    {
+        "labels": route(
+            OWN, **{"traefik.http.services.web.loadbalancer.server.url": "http://a.test"}
+        )
+    },
+    {"labels": route(OWN, **{"traefik.http.middlewares.m.forwardauth.address": "http://a.test"})},
+]
+
+
+@pytest.mark.parametrize("access", [evolve(CI, powers=("bind", "network_mode")), Access()])
+def test_nobody_can_let_a_preview_reach_beyond_itself(access):
+    world = running()
+    world.open("pr-2")
+    good = db_of(world.preview())
+    check_command(PutService(spec=good), "ci", access, world.view)
+    specs = [evolve(good, task=evolve(good.task, **fields)) for fields in TASKS]
+    specs += [evolve(good, priority=0), evolve(good, standby=StandbyPolicy())]
+    specs += [evolve(good, labels={}), evolve(good, name="pr-1_new", stack=None, priority=0)]
+    run = evolve(good, name="pr-1_mail", mode=Mode.REPLICATED_JOB)
+    job = JobSpec(name=run.name, stack="pr-1", service=run, schedule=Schedule(cron="* * * * *"))
+    for command in (
+        *(PutService(spec=spec) for spec in specs),
+        PutStack(spec=StackSpec(name="pr-1", services=(), jobs=(job,))),
+        ScaleService(service_id=world.view.service_ids["pr-1_db"], replicas=9),
+    ):
+        with pytest.raises(Denied, match="preview"):
+            check_command(command, "ci", access, world.view)
+
+
+def test_a_preview_goes_with_all_that_it_has_and_frees_its_name_and_place():
+    world = running()
+    world.do(PutConfig(name="pr-1_of_a_refused_deploy", data=b"x"))
+    world.open("pr-2")
+    assert "limit of 2 previews" in world.refusal(opening("pr-3"))
+    spec = db_of(world.preview())
+    world.do(CloseRestore(id=world.preview().id))
+    row = world.preview()
+    assert (RestorePhase.CLEANING, {"pr-1_data", "pr-1_cache"}) == (row.phase, {*row.names})
+    assert (["shop"], []) == (list(world.view.stacks), list(world.view.configs))
+    assert "has ended" in world.refusal(PutService(spec=spec))
+    assert "still being removed" in world.refusal(opening("pr-1"))
+    world.clean()
+    assert row.id != world.open().id
+
+
+def test_a_preview_has_no_backup_and_raises_no_alert():
+    world = running()
+    assert ["shop_data"] == [data.name for data in data_in(world.view)]
+    world.kill(A)
+    world.wait(600_000)
+    assert problems_of(world.view, world.view.service_named("pr-1_db"), world.now_ms)
+    found = problems_in(world.view, world.now_ms)
+    assert [] == [problem for problem in found if problem.subject.startswith("pr-1")]
+
+
+def test_a_preview_stays_with_its_clone_when_production_moves():
+    world = running()
+    world.do(MoveVolumeGroup(id=world.row.id, node_id=B.id))
+    world.change_leader()
+    world.wait(60_000)
+    (task,) = world.healthy(world.view.service_named("pr-1_db"))
+    assert (A.id, []) == (task.node_id, ending_previews(world.view))
+
+
+def test_previews_end_when_their_node_is_low_on_space_or_their_key_loses_the_data():
+    world = running()
+    node = world.view.nodes[A.id]
+    low = evolve(node, description=evolve(node.description, low_disk="1 GB are left"))
+    full = evolve(world.view, nodes=world.view.nodes.set(A.id, low))
+    assert ["a is low on disk space"] == [ending.reason for ending in ending_previews(full)]
+    world.do(evolve(world.key, access=evolve(CI, previews=evolve(POLICY, limit=9))))
+    assert [] == ending_previews(world.view)
+    world.do(evolve(world.key, access=evolve(CI, previews=evolve(POLICY, data_of=""))))
+    assert [world.preview().id] == [ending.id for ending in ending_previews(world.view)]
+    world.view = full
+    assert "low on disk space" in world.refusal(opening("pr-2"))
+
+
+def test_data_without_a_mirror_and_managers_of_the_last_release_refuse_previews():
+    world = PreviewWorld()
+    world.put("blog", stateful("blog_db", "blog_data", standby=None))
+    assert "no single mirrored volume group" in world.refusal(opening("pr-1", data_of="blog"))
+    for command in (opening("pr-1"), world.key):
+        with pytest.raises(Unavailable, match="still runs"):
+            known_to(command, Behind(name="b", version="0.6.0"))

@@ -1,0 +1,115 @@
+"""Which branches get previews, and what the git server is told of them."""
+
+import json
+
+from attrs import evolve
+
+from meshswarm.features.backup.decide.previews import ending_previews
+from meshswarm.features.git.decide.statuses import CommitStatus, requests_for
+from meshswarm.features.git.program.clone import Clone
+from meshswarm.model.git import Login
+from meshswarm.model.preview import NAME, name_for_branch
+from meshswarm.store.apply import apply_command
+from meshswarm.store.lookups.git import is_followed
+from meshswarm.store.lookups.previews import previews_in
+from meshswarm.store.topics.backups import CloseRestore
+from meshswarm.store.topics.git import PauseSource, PutSource, RecordBranches, RemoveSource
+from tests.support.following import source_spec
+from tests.support.git_server import git_server
+from tests.support.previews import POLICY, PreviewWorld
+
+OF_REPO = evolve(POLICY, prefix="repo-")
+
+
+class Repository(PreviewWorld):
+    def __init__(self):
+        super().__init__()
+        self.spec = source_spec("shop", previews=OF_REPO, preview_branches="*")
+        self.do(PutSource(spec=self.spec))
+
+    @property
+    def source(self):
+        return self.view.git_sources["repo"]
+
+    def listing(self, **heads):
+        return RecordBranches(name="repo", listed=self.source.listed, heads=heads)
+
+    def has(self, **heads):
+        """Record these branches, and return those with a preview."""
+        self.do(self.listing(**heads))
+        self.clean()
+        return sorted(preview.branch for _, preview in previews_in(self.view))
+
+
+def test_odd_branches_get_valid_and_distinct_names():
+    branches = ["a/b", "a-b", "A-B", "a_b", "a--b", "日本", "-", "$(id)`x`", "x" * 250, "x" * 251]
+    names = {name_for_branch(OF_REPO, branch) for branch in branches}
+    assert len(branches) == len(names)
+    assert all(NAME.fullmatch(name) and name.startswith("repo-") for name in names)
+
+
+def test_a_branch_has_a_source_without_the_rights_and_keys_of_its_parent():
+    world, name = Repository(), name_for_branch(OF_REPO, "a")
+    assert ["a"] == world.has(a="1")
+    own = world.view.git_sources[name]
+    assert ((name,), (), True) == (
+        own.spec.access.stacks,
+        own.spec.access.powers,
+        own.spec.has_own_key,
+    )
+    assert f"{name}.pre.example.org" == own.spec.folders[0].preview_host
+    assert not apply_command(world.view, world.listing(a="1")).changed
+    world.has(a="2")
+    assert own.asked < world.view.git_sources[name].asked
+    world.do(PauseSource(name="repo"))
+    assert not is_followed(world.view, own)
+    assert ([], ["repo"]) == (world.has(), list(world.view.git_sources))
+
+
+def test_branches_beyond_the_limit_wait_and_an_older_list_is_refused():
+    world = Repository()
+    world.has(a="1", b="1")
+    late = world.listing(a="1")
+    assert ["a", "b"] == world.has(a="1", b="1", c="1")
+    assert {"c": "the limit of 2 previews is reached"} == world.source.waiting
+    assert "has changed" in world.refusal(late)
+    assert ["b"] == world.has(b="1", c="1")
+    assert (["b", "c"], {}) == (world.has(b="1", c="1"), world.source.waiting)
+
+
+def test_many_old_branches_and_an_ended_preview_wait_for_their_next_commit():
+    world = Repository()
+    assert [] == world.has(a="1", b="1", c="1")
+    assert ["b"] == world.has(a="1", b="2", c="1")
+    world.do(CloseRestore(id=world.preview(name_for_branch(OF_REPO, "b")).id))
+    assert [] == world.has(b="2") == world.has(b="2")
+    assert ["b"] == world.has(b="3")
+
+
+def test_previews_end_with_their_source_or_its_pattern():
+    world = Repository()
+    world.has(a="1")
+    assert [] == ending_previews(world.view)
+    for command in (RemoveSource(name="repo"), PutSource(spec=evolve(world.spec, previews=None))):
+        assert 1 == len(ending_previews(apply_command(world.view, command).view))
+
+
+async def test_the_branches_of_a_real_server_are_listed(tmp_path):
+    with git_server(tmp_path) as server:
+        heads = {name: server.commit({"a": name}, branch=name) for name in ("main", "a/b/c", "ä$x")}
+        server.git("tag", "v1", "main")
+        assert heads == await Clone(tmp_path / "clone", server.url(), Login()).heads()
+
+
+def test_a_status_goes_only_to_the_server_that_has_the_token():
+    status = CommitStatus(commit="abc", state="failure", host="a.pre.example.org")
+
+    def sent(url, token="t"):
+        requests = requests_for(url, token, status)
+        return [(to.host + to.path, json.loads(body)["state"]) for to, body in requests]
+
+    github = ("api.github.com/repos/acme/shop/statuses/abc", "failure")
+    assert [github] == sent("https://github.com/acme/shop.git")
+    gitlab = ("git.test/api/v4/projects/acme%2Fshop/statuses/abc", "failed")
+    assert gitlab in sent("https://git.test/acme/shop")
+    assert [] == sent("https://git.test/acme/shop", "") == sent("git@git.test:acme/shop.git")
