@@ -98,7 +98,7 @@ async def cancel(client: Client) -> Effects:
     ends: list[tuple[str, Command]] = []
     if (backup := backup_under_way(view)) is not None:
         ends.append((backup.id, EndBackup(id=backup.id, failure=CANCELLED)))
-    restores = [row for row in restores_under_way(view) if row.phase.is_open and not row.preview]
+    restores = [row for row in restores_under_way(view) if row.phase.is_open]
     ends += ((row.title, CloseRestore(id=row.id)) for row in reversed(restores))
     ended, refusals = [], []
     for name, command in ends:

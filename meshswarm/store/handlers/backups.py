@@ -37,6 +37,7 @@ from meshswarm.store.lookups.backups import (
     plan_of,
     restores_under_way,
 )
+from meshswarm.store.lookups.previews import previews_in
 from meshswarm.store.lookups.volume_transfers import is_lost, name_of
 from meshswarm.store.outcome import Effects
 from meshswarm.store.topics import backups as commands
@@ -75,7 +76,7 @@ def put_plan(transaction: Transaction, command: commands.PutBackupPlan) -> Effec
     if plan.version != (present.version if present else 0):
         raise Conflict("the settings of backups have changed meanwhile", hint="try again")
     if present is not None and present.repository_id != plan.repository_id:
-        if backup_under_way(view) or any(not row.preview for row in restores_under_way(view)):
+        if backup_under_way(view) or restores_under_way(view):
             raise Conflict(
                 f"a backup, restore or drill is using {present.repository}",
                 hint="wait for its end, or run `meshswarm backup cancel`",
@@ -113,7 +114,7 @@ def hold(transaction: Transaction, *, always: bool = False) -> None:
     transaction.put_row(Table.BACKUP_PLANS, PLAN, evolve(plan, is_held=True))
     if (backup := backup_under_way(view)) is not None:  # the state is the last part of a backup
         transaction.put_row(Table.BACKUPS, backup.id, evolve(backup, ended_at_ms=view.clock_ms))
-    for row in restores_under_way(view):
+    for row in (*restores_under_way(view), *(row for row, _ in previews_in(view))):
         why = "the cluster itself was restored"
         _put(transaction, evolve(row, phase=RestorePhase.CLEANING, failure=why))
 

@@ -118,8 +118,8 @@ def backup_under_way(view: View) -> Backup | None:
 
 
 def restores_under_way(view: View) -> list[Restore]:
-    """Return the restores and drills that are not over, by id."""
-    return [row for _, row in sorted(view.restores.items()) if not row.is_over]
+    """Return the restores and drills that are not over, by id. Nothing waits for a preview."""
+    return [row for _, row in sorted(view.restores.items()) if not (row.is_over or row.preview)]
 
 
 def spec_named(view: View, name: str) -> ServiceSpec | None:

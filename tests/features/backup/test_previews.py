@@ -1,11 +1,17 @@
 """How a preview begins and ends, and what its key can reach."""
 
+from unittest.mock import Mock
+
 import pytest
 from attrs import evolve
 
+from meshswarm.actions.hosts.health import ClusterHealth
+from meshswarm.actions.hosts.reboot import unrest
 from meshswarm.errors import Denied, Unavailable
 from meshswarm.features.backup.decide.previews import ending_previews
 from meshswarm.features.backup.decide.rehearsals import unused_snapshots
+from meshswarm.features.backup.leader.keeper import BackupKeeper
+from meshswarm.features.image_updates.decide import _is_calm
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.backup import OPEN_MS, RestorePhase
 from meshswarm.model.file import FileKind, FileUse
@@ -20,10 +26,12 @@ from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import PutConfig, PutService, PutStack, RemoveStack, ScaleService
 from meshswarm.store.guards.own_stacks import own_view
 from meshswarm.store.guards.previews import confined
+from meshswarm.store.handlers.backups import hold
 from meshswarm.store.lookups.backups import data_in
 from meshswarm.store.news import known_to
 from meshswarm.store.topics.backups import CloseRestore, OpenPreview
 from meshswarm.store.topics.volume_groups import MoveVolumeGroup
+from meshswarm.store.transaction import Transaction
 from meshswarm.store.versions import Behind
 from tests.support.previews import CI, POLICY, PreviewWorld
 from tests.support.standby_world import A, B, stateful
@@ -169,6 +177,26 @@ def test_a_preview_has_no_backup_and_raises_no_alert():
     assert problems_of(world.view, world.view.service_named("pr-1_db"), world.now_ms)
     found = problems_in(world.view, world.now_ms)
     assert [] == [problem for problem in found if problem.subject.startswith("pr-1")]
+
+
+def test_a_preview_delays_no_image_update_or_reboot():
+    view = running().view
+    assert _is_calm(view, "shop")
+    reasons = unrest(ClusterHealth(view=view, answers=[]), view)
+    assert "a restore or a drill is under way" not in reasons
+
+
+def test_the_leader_stages_and_removes_a_preview_and_a_restored_cluster_ends_it():
+    world, session = PreviewWorld(), Mock()
+    session.manager.proposals.log_time_ms.return_value = world.now_ms
+    world.do(opening("pr-1"))
+    work = f"restore {world.preview().id}"
+    assert f"{work} (open)" in BackupKeeper(session)._due(world.view)
+    world.open()
+    assert f"{work} (open)" not in BackupKeeper(session)._due(world.view)
+    transaction = Transaction(world.view, world.view.index + 1, world.view.term, world.now_ms)
+    hold(transaction, always=True)
+    assert f"{work} (cleaning)" in BackupKeeper(session)._due(transaction.view)
 
 
 def test_a_preview_stays_with_its_clone_when_production_moves():

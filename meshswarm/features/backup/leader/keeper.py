@@ -19,6 +19,7 @@ from meshswarm.model.backup import RestorePhase
 from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.lookups.archives import abandoned, archived
 from meshswarm.store.lookups.backups import backup_under_way, plan_of, restores_under_way
+from meshswarm.store.lookups.previews import previews_in
 from meshswarm.store.lookups.volume_transfers import is_lost
 from meshswarm.store.topics.backups import BeginBackup, BeginRestores, CloseRestore
 from meshswarm.store.topics.volume_groups import DropSnapshot, KeepSnapshot
@@ -68,6 +69,7 @@ class BackupKeeper:
         drills = [row for row in rows if row.is_drill]
         restores = sorted((row for row in rows if row.swaps), key=lambda row: row.started_at_ms)
         openings = [row for row in rows if row.opening]
+        openings += (row for row, _ in previews_in(view) if not row.is_opened)
         due: dict[str, Work] = {}
         left = (row for row in view.restores.values() if row.phase is RestorePhase.LEFT)
         returned = (row for row in left if not is_lost(view, row.node_id))
