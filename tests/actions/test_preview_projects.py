@@ -14,6 +14,7 @@ from meshswarm.actions.stacks.project import find_project, load
 from meshswarm.entry.labels import site_of
 from meshswarm.entry.services import route_ports, served_labels
 from meshswarm.errors import Conflict, Denied, Invalid
+from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import FileKind
 from meshswarm.model.service import TaskSpec
 from meshswarm.store.command_access import check_command
@@ -99,6 +100,13 @@ def test_a_stack_without_routes_answers_at_its_first_published_port(tmp_path):
     text = "services: {db: {image: redis, ports: [6379]}, web: {image: w, ports: ['80:3000']}}"
     db, web = as_preview(tmp_path, text)[0].spec.services
     assert (None, (3000,), ()) == (served_labels(db), route_ports(web), web.task.ports)
+
+
+def test_a_service_in_the_default_bridge_gets_the_previews_network_and_its_route(tmp_path):
+    text = "services: {web: {image: w, network_mode: bridge, ports: ['80:3000']}}"
+    (web,) = as_preview(tmp_path, text)[0].spec.services
+    assert (None, (3000,)) == (web.task.network_mode, route_ports(web))
+    assert ["pr-1_default.closed", ENTRY] == [use.name for use in web.task.networks]
 
 
 def test_a_database_whose_password_cannot_be_set_is_named(tmp_path):

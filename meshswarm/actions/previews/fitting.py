@@ -20,14 +20,15 @@ from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.vitals import UPDATE
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.store.guards.previews import confined
+from meshswarm.store.guards.previews import confined, in_own_network
 from meshswarm.store.lookups.backups import data_name
 
 
 def fitted(loaded: Loaded, row: Restore, stored: Container[str]) -> tuple[Loaded, list[str]]:
     """Return the project for this preview, with warnings. `stored` secrets keep their values."""
     assert row.preview is not None, "the opening is a preview"
-    services = with_own_routes(loaded.spec.services, row.title, row.preview.policy)
+    networked = [in_own_network(row, spec) for spec in loaded.spec.services]
+    services = with_own_routes(networked, row.title, row.preview.policy)
     jobs = (
         evolve(job, schedule=None, is_manual=True) if job.schedule else job
         for job in loaded.spec.jobs

@@ -11,7 +11,7 @@ from meshswarm.formats.wording import listed
 from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.backup import LOWEST_PRIORITY, YIELDING, Restore
 from meshswarm.model.entry import ENTRY
-from meshswarm.model.network import CLOSED, NetworkUse
+from meshswarm.model.network import CLOSED, NetworkMode, NetworkUse
 from meshswarm.model.placement import Placement
 from meshswarm.model.powers import grants_for
 from meshswarm.model.preview import PREVIEW, PreviewPolicy
@@ -29,14 +29,20 @@ _LEFT_OUT = ("logging", "mac_address", "cpu_rt_period", "cpu_rt_runtime", "blkio
 """The options that could send data out, or take the node's time from other stacks."""
 
 
+def in_own_network(row: Restore, spec: ServiceSpec) -> ServiceSpec:
+    """Return the service with the preview's network in place of the engine's, which is open."""
+    task = spec.task
+    mode = None if task.network_mode is NetworkMode.BRIDGE else task.network_mode
+    uses = task.networks
+    if not (mode or task.network_service or any(use.name != ENTRY for use in uses)):
+        uses = (NetworkUse(name=f"{row.title}_default"), *uses)
+    return evolve(spec, task=evolve(task, network_mode=mode, networks=uses))
+
+
 def confined(spec: ServiceSpec, row: Restore) -> ServiceSpec:
     """Return the service as the preview runs it: once, on its node, and yielding to all others."""
     assert row.preview is not None, "only previews are confined"
-    task, is_closed = spec.task, not row.preview.policy.has_internet
-    uses = task.networks
-    has_own = any(use.name != ENTRY for use in uses)
-    if not (has_own or task.network_mode or task.network_service):  # other networks are not closed
-        uses = (NetworkUse(name=f"{row.title}_default"), *uses)
+    task, is_closed = in_own_network(row, spec).task, not row.preview.policy.has_internet
     ending = CLOSED if is_closed else ""
     networks = (
         NETWORK
@@ -46,7 +52,7 @@ def confined(spec: ServiceSpec, row: Restore) -> ServiceSpec:
             aliases=use.aliases,
             internal=use.internal or is_closed,
         )
-        for use in uses
+        for use in task.networks
     )
     options = {key: value for key, value in task.options.items() if key not in _LEFT_OUT}
     task = evolve(

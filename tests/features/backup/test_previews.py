@@ -119,6 +119,7 @@ TASKS = [
     {"networks": (NetworkUse(name="shared", internal=True),)},
     {"networks": ()},
     {"networks": (), "network_mode": NetworkMode.HOST},
+    {"networks": (), "network_mode": NetworkMode.BRIDGE},
     {"networks": (), "network_service": "shop_db"},
     {"constraints": ()},
     {"labels": route("Host(`shop.example.org`)")},
