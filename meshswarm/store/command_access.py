@@ -258,7 +258,8 @@ def _check_touched(touched: Iterable[Touched], client: str, access: Access, owne
                 check_role(client, access, need)
             continue
         stack = _owner(item, owners)
-        if stack not in access.stacks:
+        is_pattern = access.previews is not None and stack == f"{access.previews.prefix}*"
+        if stack not in access.stacks or is_pattern:
             owner = f"belongs to stack {stack}" if stack else "belongs to no stack"
             limit = f"{client} may only change {', '.join(access.stacks)}"
             raise Denied(

@@ -28,7 +28,7 @@ def preview_named(view: View, stack: str | None) -> Restore | None:
 def with_previews(view: View, access: Access) -> Access:
     """Return the access with the present previews of its pattern among its stacks.
 
-    The pattern itself equals no stack's name, so it never reaches a stack that is not a preview.
+    The pattern stays, since an access without stacks has all. No command may use it as a name.
     """
     if access.previews is None or not access.stacks:
         return access

@@ -87,6 +87,13 @@ def test_a_pattern_never_reaches_a_stack_that_is_not_a_preview():
     assert [] == list(own_view(world.view, CI).stacks)
 
 
+def test_a_key_cannot_deploy_its_pattern_as_a_stack():
+    view, free = running().view, stateful("pr-1_free", "pr-1_data", standby=None)
+    for spec in (evolve(free, stack="pr-*"), stateful("pr-*_web", standby=None)):
+        with pytest.raises(Denied, match="may only change"):
+            check_command(PutService(spec=spec), "ci", CI, view)
+
+
 def test_only_the_word_of_an_admin_lets_a_key_have_data():
     world, bare = running(), evolve(CI, previews=evolve(POLICY, data_of=""))
     check_command(opening("pr-2"), "ci", CI, world.view)
