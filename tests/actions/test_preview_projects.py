@@ -96,6 +96,14 @@ def test_secrets_keep_their_values_unless_the_previews_variables_set_them(tmp_pa
     assert "test" == loaded.spec.services[-1].task.environment["KEY"]
 
 
+def test_a_build_gets_only_the_secrets_that_are_chosen_for_the_preview(tmp_path):
+    text = "services: {web: {build: {context: ., secrets: [p, npm]}}}\n"
+    text += "secrets: {p: {file: password.txt}, npm: {file: password.txt}}"
+    own = {"preview.env": "PREVIEW_SECRET_NPM=test\n", "Dockerfile": "FROM scratch"}
+    (build,) = as_preview(tmp_path, text, **own)[0].builds
+    assert [(None, ""), (None, "test")] == [(x.file, x.value) for x in build.secrets]
+
+
 def test_a_stack_without_routes_answers_at_its_first_published_port(tmp_path):
     text = "services: {db: {image: redis, ports: [6379]}, web: {image: w, ports: ['80:3000']}}"
     db, web = as_preview(tmp_path, text)[0].spec.services

@@ -1,6 +1,7 @@
 """Turn the `build` attributes of services and jobs into `Build` values, and read their images."""
 
 import posixpath
+import re
 from collections.abc import Mapping
 
 from attrs import Factory, field, frozen
@@ -63,6 +64,11 @@ def secret_uses(root: Section) -> list[tuple[str, Cursor]]:
         for user in (*root.get("services", {}).values(), *root.get("jobs", {}).values())
         for use, place in (user.get("build") or {}).get("secrets", ())
     ]
+
+
+def chosen_for_preview(defined: Section, key: str) -> str:
+    """Return the value that a preview's variables give a secret; empty if they give none."""
+    return defined.cursor.variable("PREVIEW_SECRET_" + re.sub(r"[^A-Z0-9]", "_", key.upper())) or ""
 
 
 def check_secrets(root: Section) -> None:
@@ -258,6 +264,8 @@ def _secret(use: Section | str, secrets: Mapping[str, Section]) -> BuildSecret:
     defined = secrets.get(source)
     if defined is None:  # `check_secrets` has reported it
         return BuildSecret(id=name)
+    if defined.cursor.session.is_preview:
+        return BuildSecret(id=name, value=chosen_for_preview(defined, source))
     variable = defined.get("environment")
     value = defined.at("environment").variable(variable) if variable else defined.get("content")
     return BuildSecret(id=name, file=defined.get("file"), value=value)

@@ -183,8 +183,7 @@ def _as_written(kind: FileKind, root: Section, stack: str, read: Read) -> Defini
 
 def _for_preview(defined: Section, key: str, name: str) -> Content:
     """Return a secret with the value of its variable. The deploy fills an empty one at random."""
-    variable = "PREVIEW_SECRET_" + re.sub(r"[^A-Z0-9]", "_", key.upper())
-    data = (defined.cursor.variable(variable) or "").encode()
+    data = build_specs.chosen_for_preview(defined, key).encode()
     return Content(kind=FileKind.SECRET, name=name, data=data, labels={})
 
 
