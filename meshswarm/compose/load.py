@@ -151,7 +151,7 @@ def resolved(
     if not is_clean(project.directory):
         report.fault(0, "", "the name of its directory is not valid UTF-8")
     variables = variables_of(project, read, report, decrypt)
-    assembler = Assembler(report, read, project.directory)
+    assembler = Assembler(report, read, project.directory, project.env_name)
     files = tuple(
         assembler.parsed(file.data, file.path, Origin(file.shown) if number else MAIN)
         for number, file in enumerate(project.files)

@@ -65,10 +65,9 @@ class Project:
     """The host name of a preview. A preview reads neither `.env` nor the sources of secrets."""
 
     @property
-    def variable_files(self) -> tuple[str, ...]:
-        """Return the absolute paths of the files from which variables are read, if they exist."""
-        usual = "preview.env" if self.preview_host else ".env"
-        return self.env_files or (posixpath.join(self.directory, usual),)
+    def env_name(self) -> str:
+        """Return the name of the file that has a folder's variables by default."""
+        return "preview.env" if self.preview_host else ".env"
 
 
 def find(asked: Asked, *, here: str, environment: Mapping[str, str], read: Read) -> Project:
@@ -111,7 +110,7 @@ def variables_of(
         project = evolve(project, environment=own)
     outer = Variables(project.environment, Budget(), decrypt)
     found: dict[str, str] = {}
-    for path in project.variable_files:
+    for path in project.env_files or (posixpath.join(project.directory, project.env_name),):
         shown = posixpath.relpath(path, project.directory)
         try:
             data = read(path)

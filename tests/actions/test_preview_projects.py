@@ -104,6 +104,12 @@ def test_a_build_gets_only_the_secrets_that_are_chosen_for_the_preview(tmp_path)
     assert [(None, ""), (None, "test")] == [(x.file, x.value) for x in build.secrets]
 
 
+def test_an_included_file_does_not_get_the_variables_of_production(tmp_path):
+    part = {"web.yaml": "services: {web: {image: w, environment: {KEY: '${KEY:-none}'}}}"}
+    (web,) = as_preview(tmp_path, "include: [web.yaml]", **part)[0].spec.services
+    assert {"KEY": "none"} == web.task.environment
+
+
 def test_a_stack_without_routes_answers_at_its_first_published_port(tmp_path):
     text = "services: {db: {image: redis, ports: [6379]}, web: {image: w, ports: ['80:3000']}}"
     db, web = as_preview(tmp_path, text)[0].spec.services

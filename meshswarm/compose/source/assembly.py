@@ -48,12 +48,16 @@ class _Stop(Exception):
 
 
 class Assembler:
-    """Joins files. `directory` is the project directory; other files are named relative to it."""
+    """Joins files. `directory` is the project directory; other files are named relative to it.
 
-    def __init__(self, report: Report, read: Read, directory: str) -> None:
+    `env_name` is the file in an included project's folder that has its variables.
+    """
+
+    def __init__(self, report: Report, read: Read, directory: str, env_name: str = ".env") -> None:
         self._report = report
         self._read = read
         self._directory = directory
+        self._env_name = env_name
         self._parsed: dict[Origin, tuple[Node, ...]] = {}
         self._extendable: dict[tuple[str, Variables], yaml_source.Mapping] = {}
         self._size = 0
@@ -202,7 +206,7 @@ class Assembler:
         """
         named = self._paths(item, "env_file")
         found: dict[str, str] = {}
-        for path in named or [posixpath.join(directory, ".env")]:
+        for path in named or [posixpath.join(directory, self._env_name)]:
             if path == "/dev/null":
                 continue
             place = posixpath.normpath(posixpath.join(start, path))
