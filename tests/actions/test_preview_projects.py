@@ -148,10 +148,9 @@ def test_a_file_that_asks_for_more_is_refused(tmp_path, more, error):
 
 
 def test_a_plain_deploy_cannot_bring_the_real_secrets_into_a_preview(tmp_path):
-    loaded, _ = as_preview(tmp_path, "services: {web: {image: w}}")
+    write(tmp_path, {"compose.yaml": "services: {web: {image: w}}"})
     world = PreviewWorld()
-    world.open()
-    world.do(PutStack(spec=loaded.spec))
+    world.open()  # it has no services yet
     with pytest.raises(Conflict, match="pr-1 is a preview"):
         checked_stack(world.view, load(find_project(str(tmp_path), name="pr-1")), USUAL, ignore)
 

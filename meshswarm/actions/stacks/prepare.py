@@ -38,6 +38,7 @@ from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.volume import OnConflict
 from meshswarm.pacing.wall_clock import now_ms
 from meshswarm.store.commands import Command, PutStack
+from meshswarm.store.lookups.previews import preview_named
 from meshswarm.store.lookups.volumes import second_writers
 from meshswarm.store.topics.volumes import BindPaths
 from meshswarm.store.view import Table, View
@@ -103,7 +104,7 @@ USUAL = Choices()
 
 async def state_for(client: Client, loaded: Loaded) -> View:
     """Return the tables that `checked_stack` needs. Tasks are read only if a check needs them."""
-    view = await client.read(*(tables := (*before.TABLES, Table.STACK_REVISIONS)))
+    view = await client.read(*(tables := (*before.TABLES, Table.STACK_REVISIONS, Table.RESTORES)))
     if before.needs_tasks(view, with_kept_replicas(view, loaded)):
         return await client.read(*tables, *before.TASK_TABLES)
     return view
@@ -127,7 +128,7 @@ def checked_stack(view: View, loaded: Loaded, choices: Choices, tell: Tell) -> S
 
 def _refuse_over_preview(view: View, stack: StackSpec) -> None:
     """Refuse an ordinary deploy into a preview, before it stores the project's real secrets."""
-    is_preview = any(PREVIEW in service.spec.labels for service in view.services_of(stack.name))
+    is_preview = preview_named(view, stack.name) is not None
     if is_preview and any(PREVIEW not in spec.labels for spec in specs_of(stack)):
         raise Conflict(
             f"stack {stack.name} is a preview",
