@@ -180,6 +180,7 @@ def test_text_codes_keep_the_values_that_releases_have_stored():
         "UNKNOWN_TABLE": "no table ",
         "UNKNOWN_METHOD": "`{name:.100}`",
         "WEBHOOK_ANSWERED": "the webhook answered {status}",
+        "MAIL_REFUSED": "the mail server refused the message with {status}",
         "NO_CONNECTION": "no connection to {name}: ",
         "ADD_FAILED": "`add` failed: ",
         "REMOVE_FAILED": "`remove` failed: ",
