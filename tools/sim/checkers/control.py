@@ -6,7 +6,7 @@ It compares only the rows before and after the entry, and knows nothing of how c
 from collections import Counter
 from collections.abc import Collection, Iterable
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from meshswarm.forecast.clock import Violation
 from meshswarm.ids import NodeId, ServiceId, TaskId
@@ -85,8 +85,10 @@ class ControlChecker:
 
     def runs(self, task: Task, spec: TaskSpec) -> None:
         """Check the spec with which an agent prepares a task: it must be that of the task's
-        revision."""
+        revision, with the task's host name."""
         known = self._specs.get((task.service_id, task.revision))
+        if known is not None and task.hostname:
+            known = evolve(known, options={**known.options, "hostname": task.hostname})
         if known is not None and known != spec:
             raise Violation(f"{task.name} is prepared as {spec}, but its revision is {known}")
 
