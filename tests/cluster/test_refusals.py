@@ -42,6 +42,7 @@ from meshswarm.store.commands import (
     UpdateNode,
     encode_command,
 )
+from meshswarm.store.topics.backups import OpenPreview
 from meshswarm.store.topics.members import RemoveMember, RevokeJoinToken
 from meshswarm.store.view import Table
 from tests.mesh.meeting import frames_of, name_of, push, stranger
@@ -190,7 +191,8 @@ async def test_each_role_may_propose_the_commands_of_the_registry(tmp_path: Path
             async with link_of(PAIRS[role], leader) as link:
                 for kind in get_args(Simple):
                     body = [encode_command(sample(kind)), None]
-                    may = role.includes(REGISTRY[kind].needs)
+                    # A preview also needs an admin's grant, which these keys lack.
+                    may = role.includes(REGISTRY[kind].needs) and kind is not OpenPreview
                     assert may is not await is_denied(link, "propose", body), (role, kind)
                     refused += not may
         assert refused == dropped(leader, "not_allowed") > 0
