@@ -49,7 +49,7 @@ Expires = Annotated[
 
 
 def invite(ctx: typer.Context, name: Name, output: Output = None) -> None:
-    """Print a link with which a client creates a passkey for the dashboard.
+    """Print a link that invites a client to the dashboard.
 
     The link works once, within 24 hours, and replaces the client's unused one. The dashboard needs
     an address first: `meshswarm dashboard --publish HOST`.
@@ -129,7 +129,7 @@ def certificate(
 def credentials(
     ctx: typer.Context, filters: Filters = None, watch: Watch = False, output: Output = None
 ) -> None:
-    """List tokens, certificates, passkeys, links and browser sessions.
+    """List tokens, certificates, passkeys, links and sessions.
 
     Example: `meshswarm client credentials --filter client=anna`
     """

@@ -69,7 +69,7 @@ def dashboard(
         typer.Option("--unpublish", help="Stop serving it there. The passkeys are kept."),
     ] = False,
 ) -> None:
-    """Open the cluster's dashboard in a browser, or give it an address.
+    """Open the dashboard in a browser, or give it an address.
 
     The command prints a link that logs one browser in, with the rights of your client key. Until
     Ctrl-C, it forwards a local port to a manager, so the managers need no open port for HTTP.

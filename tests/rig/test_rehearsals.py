@@ -181,7 +181,7 @@ def check_pipeline(hosts, folder):
 
     def deploy(release):
         write(folder / "shop", files(release))
-        ci.run("up", "-d", "--preview=pr-1", "-f", str(folder / "shop"), timeout_s=240)
+        ci.run("up", "-d", "--as-preview=pr-1", "-f", str(folder / "shop"), timeout_s=240)
         return ci.run("exec", "pr-1_web", "--", "cat", "/run/secrets/password")
 
     secret = deploy("two")

@@ -132,7 +132,7 @@ def _refuse_over_preview(view: View, stack: StackSpec) -> None:
     if is_preview and any(PREVIEW not in spec.labels for spec in specs_of(stack)):
         raise Conflict(
             f"stack {stack.name} is a preview",
-            hint=f"with its key, run: meshswarm up -d --preview {stack.name}",
+            hint=f"with its key, run: meshswarm up -d --as-preview {stack.name}",
         )
 
 

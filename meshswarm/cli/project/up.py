@@ -113,7 +113,7 @@ MoveIn = Annotated[
 PreviewName = Annotated[
     str | None,
     typer.Option(
-        "--preview",
+        "--as-preview",
         metavar="NAME",
         help="Deploy the project as this preview, with a key for a pattern such as 'pr-*'.",
     ),
@@ -207,7 +207,7 @@ def _for_preview(
     if name is None:
         return project
     if project.name or not is_plain:
-        raise typer.BadParameter("--preview needs the whole project, without -p and --dry-run")
+        raise typer.BadParameter("--as-preview needs the whole project, without -p and --dry-run")
     policy = ask(options, lambda client: previews.policy_for(client, name))
     return evolve(project, name=name, preview_host=policy.host_of(name))
 
