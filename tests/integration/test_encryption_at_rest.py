@@ -56,5 +56,7 @@ def test_no_file_of_a_used_data_directory_shows_what_users_store(tmp_path: Path)
             for path in files
             for word in plain
             if word in path.read_bytes() or word in str(path).encode()
+            # Logs are not encrypted, so that they outlast a power cut of a locked node.
+            if (path.parent.name, word) != ("log-copies", SERVICE.encode())
         }
         assert set() == found
