@@ -10,7 +10,6 @@ from functools import partial
 from pathlib import Path
 
 from meshswarm.cluster.manager_node import ManagerNode
-from meshswarm.cluster.outbound import http_client
 from meshswarm.errors import Conflict, Denied, MeshswarmError
 from meshswarm.features.git.decide import polls
 from meshswarm.features.git.decide.statuses import CommitStatus, requests_for, statuses_of
@@ -21,6 +20,7 @@ from meshswarm.pacing.waiting import wait_at_most
 from meshswarm.store.apply import apply_command
 from meshswarm.store.lookups import git
 from meshswarm.store.topics.git import RecordBranches
+lazy from meshswarm.cluster.outbound import http_client
 
 log = logging.getLogger("meshswarm.git")
 
