@@ -32,7 +32,7 @@ READ_A_LOAD = {
     *("keeps_apart", "devices_for", "taken_port", "refusal", "refusals", "BY_LOAD", "FILTERS"),
 }
 
-CHOICES = ("filters_by_load(", "filters_by_more(", "CAPACITY", "WITHOUT_COMPANY")
+CHOICES = ("filters_by_load(", "filters_by_more(", "CAPACITY", "BEYOND_CAPACITY", "WITHOUT_COMPANY")
 """How an expression begins that gives filters to pass on to `fit`."""
 
 

@@ -6,16 +6,12 @@ from collections.abc import Collection
 from meshswarm.control.colocation.finding import ColocatedGroup
 from meshswarm.control.colocation.groups import common_nodes, rejections, tasks_in
 from meshswarm.control.pass_state import PassState
-from meshswarm.control.scheduling.filters import FILTERS
-from meshswarm.control.scheduling.fit import CAPACITY, fit
+from meshswarm.control.scheduling.fit import BEYOND_CAPACITY, CAPACITY, fit
 from meshswarm.control.scheduling.occupancy import Occupancy
 from meshswarm.control.scheduling.units import ANY_SLOT, Unit
 from meshswarm.ids import NodeId
 from meshswarm.model.node import Availability, Node, NodeState
 from meshswarm.model.task import TaskState
-
-_FURTHER = tuple(check for check in FILTERS if check not in CAPACITY)
-"""The filters whose refusals no preemption can end, such as an affinity for another stack."""
 
 
 def node_in_use(state: PassState, group: ColocatedGroup, name: str) -> NodeId | None:
@@ -84,7 +80,7 @@ def first_node(state: PassState, group: ColocatedGroup, liked: Collection[NodeId
     def rank(node: Node) -> tuple[int, int, bool, int, bool, int, str]:
         load = occupancy.of(node.id)
         misfits = sum(1 for _ in fit(unit, node, load, CAPACITY))
-        refusals = sum(1 for _ in fit(unit, node, load, _FURTHER))
+        refusals = sum(1 for _ in fit(unit, node, load, BEYOND_CAPACITY))
         tasks = state.load_of(node.id).tasks
         rejected_ms = rejected.get(node.id, -1)
         return (

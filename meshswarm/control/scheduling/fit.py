@@ -27,6 +27,9 @@ _AMOUNTS: Mapping[Filter, Callable[[Load], object]] = {
 CAPACITY = (*_AMOUNTS, filters.has_ports, filters.keeps_apart, filters.is_let_in)
 """The filters for all that other tasks can take away."""
 
+BEYOND_CAPACITY = tuple(check for check in FILTERS if check not in CAPACITY)
+"""The filters whose refusals no preemption can end, such as an affinity for another stack."""
+
 WITHOUT_COMPANY = tuple(filters.keeps_apart if x is filters.keeps_company else x for x in FILTERS)
 """All filters, for tasks whose required neighbours have yet to come too."""
 
