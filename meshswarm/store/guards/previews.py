@@ -135,7 +135,9 @@ def _by_routes(labelled: Labelled, row: Restore, policy: PreviewPolicy) -> Itera
     for host in sorted(hosts_of(labelled)):
         if not policy.is_host_of(row.title, host):
             yield f"may not answer at {host}"
-    has_url = any(balancer.url for balancer in site.balancers.values())
-    calls_out = has_url or any("forwardauth" in options for options in site.middlewares.values())
+    # The entry reaches all routed containers, and any name can resolve to one of them.
+    if any(balancer.url for balancer in site.balancers.values()):
+        yield "may not have a route to a URL"
+    calls_out = any("forwardauth" in options for options in site.middlewares.values())
     if calls_out and not policy.has_internet:
         yield "may not let the entry send requests to another server"

@@ -237,3 +237,18 @@ def test_data_without_a_mirror_and_managers_of_the_last_release_refuse_previews(
     for command in (opening("pr-1"), world.key):
         with pytest.raises(Unavailable, match="still runs"):
             known_to(command, Behind(name="b", version="0.6.0"))
+
+
+def routed(row, labels):
+    spec = db_of(row)
+    return PutService(spec=evolve(spec, task=evolve(spec.task, labels=labels)))
+
+
+def test_the_internet_gives_a_preview_no_route_to_a_container_of_production():
+    world, policy = PreviewWorld(), evolve(POLICY, has_internet=True)
+    row, key = world.open(policy=policy), evolve(CI, previews=policy)
+    login = {"traefik.http.middlewares.m.forwardauth.address": "http://a.test"}
+    check_command(routed(row, route(OWN, **login)), "ci", key, world.view)
+    url = {"traefik.http.services.web.loadbalancer.server.url": "http://shop_admin:8000"}
+    with pytest.raises(Denied, match="may not have a route to a URL"):
+        check_command(routed(row, route(OWN, **url)), "ci", key, world.view)
