@@ -23,6 +23,9 @@ LIMIT, MAX_LIMIT = 5, 20
 
 IDLE_S, MIN_IDLE_S, MAX_IDLE_S = 7 * 86_400, 60, 365 * 86_400
 
+MAX_HOSTS = 5
+"""How many host names a preview may have. Each orders a certificate for the shared domain."""
+
 MAX_BRANCHES = 1_000
 """How many branches may match the pattern of a git source."""
 
@@ -54,8 +57,8 @@ class PreviewPolicy:
         return f"{stack}{f'--{number}' if number > 1 else ''}.{self.domain}"
 
     def is_host_of(self, stack: str, host: str) -> bool:
-        """Return whether `host_of` gives this host to the preview."""
-        return bool(re.fullmatch(rf"{re.escape(stack)}(--\d+)?\.{re.escape(self.domain)}", host))
+        """Return whether the preview may have this host."""
+        return any(host == self.host_of(stack, number + 1) for number in range(MAX_HOSTS))
 
 
 @frozen(kw_only=True)

@@ -14,7 +14,7 @@ from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import CLOSED, NetworkMode, NetworkUse
 from meshswarm.model.placement import Placement
 from meshswarm.model.powers import grants_for
-from meshswarm.model.preview import PREVIEW, PreviewPolicy
+from meshswarm.model.preview import MAX_HOSTS, PREVIEW, PreviewPolicy
 from meshswarm.model.service import Comparison, Constraint, Mode, ServiceSpec
 from meshswarm.model.volume import LostNode, MountKind
 from meshswarm.store.commands import PutStack, ScaleService, Simple
@@ -134,7 +134,8 @@ def _by_routes(labelled: Labelled, row: Restore, policy: PreviewPolicy) -> Itera
         yield "may only have routes for its own hosts"
     for host in sorted(hosts_of(labelled)):
         if not policy.is_host_of(row.title, host):
-            yield f"may not answer at {host}"
+            own = f"{policy.host_of(row.title)} to {policy.host_of(row.title, MAX_HOSTS)}"
+            yield f"may not answer at {host}; it has at most {MAX_HOSTS} hosts, from {own}"
     # The entry reaches all routed containers, and any name can resolve to one of them.
     if any(balancer.url for balancer in site.balancers.values()):
         yield "may not have a route to a URL"

@@ -252,3 +252,17 @@ def test_the_internet_gives_a_preview_no_route_to_a_container_of_production():
     url = {"traefik.http.services.web.loadbalancer.server.url": "http://shop_admin:8000"}
     with pytest.raises(Denied, match="may not have a route to a URL"):
         check_command(routed(row, route(OWN, **url)), "ci", key, world.view)
+
+
+def test_a_preview_has_at_most_five_hosts():
+    world = PreviewWorld()
+    row = world.open()
+
+    def check(number):
+        labels = route(f"Host(`pr-1--{number}.pre.example.org`)")
+        check_command(routed(row, labels), "ci", CI, world.view)
+
+    check(5)
+    for number in ("6", "1", "02", "12345"):
+        with pytest.raises(Denied, match="at most 5 hosts"):
+            check(number)
