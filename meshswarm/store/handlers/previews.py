@@ -5,6 +5,7 @@
 
 from collections import Counter
 from collections.abc import Container, Iterator
+from contextlib import suppress
 
 from attrs import evolve
 
@@ -241,19 +242,31 @@ def taken_apart(transaction: Transaction, row: Restore) -> Restore:
     name = row.title
     if (source := transaction.view.git_sources.get(name)) and source.spec.branch_of:
         sources.remove_source(transaction, RemoveSource(name=name))
-    if name in transaction.view.stacks or revisions_of(transaction.view, name):
-        services.remove_stack(transaction, RemoveStack(name=name))
+    _remove_with_files(transaction, row)
     view = transaction.view
-    owners = Owners(view)
-    # A deploy that was refused has stored its files, but made no stack that lists them.
-    configs = tuple(sorted(key for key in view.configs if owners.of("config", key) == name))
-    secrets = tuple(sorted(key for key in view.secrets if owners.of("secret", key) == name))
-    bare = Stack(name=name, version=row.version, created_at_ms=0, updated_at_ms=0)
-    files.drop_own(transaction, evolve(bare, configs=configs, secrets=secrets), None)
     for digest, image in sorted(view.images.items()):
         if (kept := tuple(x for x in image.names if x.stack != name)) != image.names:
             transaction.put_row(Table.IMAGES, digest, evolve(image, names=kept))
     return _with_volumes(view, row)
+
+
+def _remove_with_files(transaction: Transaction, row: Restore) -> None:
+    """Remove the preview's stack, and those of its files that no other stack uses."""
+    view, name = transaction.view, row.title
+    owners = Owners(view)
+    # A deploy that was refused has stored its files, but made no stack that lists them.
+    configs = sorted(key for key in view.configs if owners.of("config", key) == name)
+    secrets = sorted(key for key in view.secrets if owners.of("secret", key) == name)
+    if (stack := view.stacks.get(name)) is not None:
+        transaction.put_stack(evolve(stack, configs=(), secrets=()))
+    if stack is not None or revisions_of(view, name):
+        services.remove_stack(transaction, RemoveStack(name=name))
+    bare = Stack(name=name, version=row.version, created_at_ms=0, updated_at_ms=0)
+    singles = [evolve(bare, configs=(key,)) for key in configs]
+    singles += (evolve(bare, secrets=(key,)) for key in secrets)
+    for single in singles:
+        with suppress(Conflict):  # the file stays for the stack that uses it
+            files.drop_own(transaction, single, None)
 
 
 def _with_volumes(view: View, row: Restore) -> Restore:

@@ -266,3 +266,19 @@ def test_a_preview_has_at_most_five_hosts():
     for number in ("6", "1", "02", "12345"):
         with pytest.raises(Denied, match="at most 5 hosts"):
             check(number)
+
+
+@pytest.mark.parametrize("listed", [(), ("pr-1_lent", "pr-1_own")])
+def test_a_preview_ends_although_another_stack_uses_one_of_its_files(listed):
+    world = PreviewWorld()
+    spec = db_of(world.open())
+    for name in ("pr-1_lent", "pr-1_own"):
+        world.do(PutConfig(name=name, data=b"x"))
+    world.do(PutStack(spec=StackSpec(name="pr-1", services=(spec,), configs=listed)))
+    blog = stateful("blog_db", "blog_data", standby=None)
+    uses = (FileUse(kind=FileKind.CONFIG, source="pr-1_lent", target="/p"),)
+    world.put("blog", evolve(blog, task=evolve(blog.task, files=uses)))
+    world.do(CloseRestore(id=world.preview().id))
+    world.clean()
+    assert (None, {"blog", "shop"}) == (world.preview(), {*world.view.stacks})
+    assert ["pr-1_lent"] == list(world.view.configs)
