@@ -9,7 +9,7 @@ from meshswarm.entry.services import NETWORK, hosts_of, labels_of, tls_secrets
 from meshswarm.errors import Denied
 from meshswarm.formats.wording import listed
 from meshswarm.model.access import Access, AccessRole
-from meshswarm.model.backup import LOWEST_PRIORITY, YIELDING, Restore
+from meshswarm.model.backup import LOWEST_PRIORITY, YIELDING, Restore, RestorePhase
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import CLOSED, NetworkMode, NetworkUse
 from meshswarm.model.placement import Placement
@@ -18,7 +18,8 @@ from meshswarm.model.preview import MAX_HOSTS, PREVIEW, PreviewPolicy
 from meshswarm.model.service import Comparison, Constraint, Mode, ServiceSpec
 from meshswarm.model.volume import LostNode, MountKind
 from meshswarm.store.commands import PutStack, ScaleService, Simple
-from meshswarm.store.lookups.owners import Owners, uses_of
+from meshswarm.store.lookups.disks import can_mean
+from meshswarm.store.lookups.owners import VOLUME, Owners, uses_of
 from meshswarm.store.lookups.previews import preview_named
 from meshswarm.store.topics.backups import OpenPreview
 from meshswarm.store.view import View
@@ -98,6 +99,23 @@ def check_previews(
     for spec in specs:
         if row := preview_named(view, owners.of_spec(spec)):
             check_spec(spec, row, owners)
+        else:
+            _refuse_left_volumes(spec, view)
+
+
+def _refuse_left_volumes(spec: ServiceSpec, view: View) -> None:
+    """Raise `Denied` if a node that returns would delete one of the service's volumes."""
+    used = [name for (kind, name), _ in uses_of(spec) if kind == VOLUME]
+    for row in view.restores.values():
+        node = view.nodes.get(row.node_id)
+        if node is None or row.preview is None or row.phase is not RestorePhase.LEFT:
+            continue
+        if left := [name for name in row.names if any(can_mean(x, name) for x in used)]:
+            raise Denied(
+                f"{spec.name} may not use the volume {left[0]}, which {node.name} has yet to "
+                f"delete with the preview {row.title}",
+                hint=f"choose another name, or start {node.name}, or remove that node",
+            )
 
 
 def check_spec(spec: ServiceSpec, row: Restore, owners: Owners) -> None:

@@ -29,7 +29,7 @@ from meshswarm.store.guards.previews import confined
 from meshswarm.store.handlers.backups import hold
 from meshswarm.store.lookups.backups import data_in
 from meshswarm.store.news import known_to
-from meshswarm.store.topics.backups import CloseRestore, OpenPreview
+from meshswarm.store.topics.backups import AdvanceRestore, CloseRestore, OpenPreview
 from meshswarm.store.topics.volume_groups import MoveVolumeGroup
 from meshswarm.store.transaction import Transaction
 from meshswarm.store.versions import Behind
@@ -282,3 +282,22 @@ def test_a_preview_ends_although_another_stack_uses_one_of_its_files(listed):
     world.clean()
     assert (None, {"blog", "shop"}) == (world.preview(), {*world.view.stacks})
     assert ["pr-1_lent"] == list(world.view.configs)
+
+
+def test_no_stack_mounts_a_clone_that_a_lost_node_has_yet_to_delete():
+    world = running()
+    row = world.preview()
+    world.do(CloseRestore(id=row.id))
+    world.do(AdvanceRestore(id=row.id, attempt=row.attempt, phase=RestorePhase.LEFT))
+
+    def check(name, view):
+        spec = evolve(stateful("pr-1_db", name, standby=None), stack="pr-1")
+        check_command(PutStack(spec=StackSpec(name="pr-1", services=(spec,))), "me", Access(), view)
+
+    for name in ("pr-1_data", "pr-1_cache"):
+        with pytest.raises(Denied, match=f"volume {name}, which a has yet to delete"):
+            check(name, world.view)
+    check("pr-1_other", world.view)
+    check("pr-1_data", evolve(world.view, nodes=world.view.nodes.delete(A.id)))
+    world.do(AdvanceRestore(id=row.id, attempt=row.attempt, phase=RestorePhase.OVER))
+    check("pr-1_data", world.view)
