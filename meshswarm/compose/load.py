@@ -177,6 +177,7 @@ def resolved(
         directory=project.directory,
         name=name,
         left_out=left_out,
+        included_env_files=tuple(assembler.env_files),
         is_preview=bool(project.preview_host),
     )
 

@@ -165,3 +165,20 @@ def test_postgres_gets_a_password_with_quotes_as_text(tmp_path):
     done = subprocess.run(words, env=variables, capture_output=True, text=True, check=True)
     assert "ALTER ROLE \"a\"\"b\" PASSWORD 'a''$(b)\\n'\n" == done.stderr
     assert "postgres\n" == done.stdout
+
+
+@pytest.mark.parametrize("name", [".env", "live.env"])
+def test_an_include_cannot_name_the_variables_of_production(tmp_path, name):
+    files = {"web.yaml": "services: {web: {image: w}}", "live.env": "KEY=of-production"}
+    with pytest.raises(Invalid) as refusal:
+        as_preview(tmp_path, f"include: [{{path: web.yaml, env_file: {name}}}]", **files)
+    (detail,) = refusal.value.details
+    assert f"compose.yaml:1: include: `{name}` has variables or secrets" in detail
+
+
+def test_a_mounted_folder_lacks_the_variables_of_an_included_project(tmp_path):
+    web = "services: {web: {image: '${IMAGE}', volumes: ['.:/app:ro']}}"
+    files = {"part/web.yaml": web, "part/.env": "IMAGE=live", "part/preview.env": "IMAGE=test"}
+    loaded, _ = as_preview(tmp_path, "include: [part/web.yaml]", **files)
+    assert "test" == loaded.spec.services[0].task.image
+    assert {str(tmp_path.resolve() / "part/.env")} == loaded.withheld

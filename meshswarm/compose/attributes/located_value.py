@@ -24,6 +24,8 @@ class Session:
     """The name of the stack."""
     left_out: tuple[yaml_source.Entry, ...] = ()
     """The services whose profiles are not chosen."""
+    included_env_files: tuple[tuple[str, yaml_source.Node], ...] = ()
+    """The paths of the included projects' files of variables, each with its place."""
     is_preview: bool = False
 
 

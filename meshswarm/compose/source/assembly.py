@@ -62,6 +62,8 @@ class Assembler:
         self._extendable: dict[tuple[str, Variables], yaml_source.Mapping] = {}
         self._size = 0
         self._includes = 0
+        self.env_files: list[tuple[str, Node]] = []
+        """The paths of the included projects' files of variables, each with its place."""
 
     def parsed(self, data: bytes, path: str, origin: Origin) -> ComposeFile:
         """Return the file with its documents.
@@ -210,6 +212,7 @@ class Assembler:
             if path == "/dev/null":
                 continue
             place = posixpath.normpath(posixpath.join(start, path))
+            self.env_files.append((place, _value(item, "env_file") or item))
             shown = posixpath.relpath(place, self._directory)
             try:
                 data = self._read(place)
