@@ -1,7 +1,9 @@
 """What a Compose file becomes in a preview."""
 
+import asyncio
 import os
 import subprocess
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from attrs import evolve
@@ -9,6 +11,7 @@ from attrs import evolve
 from meshswarm.actions.events import ignore
 from meshswarm.actions.previews.fitting import fitted
 from meshswarm.actions.previews.passwords import with_own_passwords
+from meshswarm.actions.services.one_off import spec_in_folder
 from meshswarm.actions.stacks.prepare import USUAL, checked_stack
 from meshswarm.actions.stacks.project import find_project, load
 from meshswarm.entry.labels import site_of
@@ -182,3 +185,13 @@ def test_a_mounted_folder_lacks_the_variables_of_an_included_project(tmp_path):
     loaded, _ = as_preview(tmp_path, "include: [part/web.yaml]", **files)
     assert "test" == loaded.spec.services[0].task.image
     assert {str(tmp_path.resolve() / "part/.env")} == loaded.withheld
+
+
+def test_run_sends_nothing_of_its_folder_to_a_preview(tmp_path):
+    write(tmp_path, {"compose.yaml": "services: {web: {image: w, volumes: ['.:/app']}}", **PRIVATE})
+    world, loaded = PreviewWorld(), load(find_project(str(tmp_path), name="pr-1"))
+    world.open()
+    client = Mock(spec=["read"], read=AsyncMock(return_value=world.view))
+    with pytest.raises(Conflict, match="pr-1 is a preview") as refusal:
+        asyncio.run(spec_in_folder(client, loaded, evolve(USUAL, only={"pr-1_web"}), ignore))
+    assert "meshswarm run pr-1_web COMMAND" in refusal.value.hint

@@ -56,6 +56,7 @@ from meshswarm.model.service import (
 from meshswarm.model.task import Task, TaskState
 from meshswarm.store.commands import PutService, RemoveConfig, RemoveSecret, RemoveService
 from meshswarm.store.handlers.files import is_as_asked
+from meshswarm.store.lookups.previews import preview_named
 from meshswarm.store.lookups.stopped import is_stopped
 from meshswarm.store.lookups.volume_groups import groups_by_volume
 from meshswarm.store.lookups.volumes import name_for, places_of
@@ -90,6 +91,11 @@ async def spec_in_folder(
     A registry's image keeps its deployed digest, so a newer version cannot convert the data.
     """
     view = await state_for(client, loaded)
+    if preview_named(view, loaded.spec.name):
+        raise Conflict(
+            f"stack {loaded.spec.name} is a preview, so `run` does not send this folder to it",
+            hint=f"use the deployed version: meshswarm run {min(choices.only)} COMMAND",
+        )
     await stopped_project(client, view, loaded.spec, tell)  # refuses a second writer
     built = await with_images(client, loaded, choices, tell)
     part = with_kept_variables(view, part_of(with_kept_replicas(view, built), choices.only), tell)
