@@ -301,3 +301,11 @@ def test_no_stack_mounts_a_clone_that_a_lost_node_has_yet_to_delete():
     check("pr-1_data", evolve(world.view, nodes=world.view.nodes.delete(A.id)))
     world.do(AdvanceRestore(id=row.id, attempt=row.attempt, phase=RestorePhase.OVER))
     check("pr-1_data", world.view)
+
+
+def test_previews_end_when_their_node_runs_out_of_memory():
+    view = running().view
+    node = view.nodes[A.id]
+    short = evolve(node, description=evolve(node.description, ran_out_of_memory=True))
+    endings = ending_previews(evolve(view, nodes=view.nodes.set(A.id, short)))
+    assert ["a has run out of memory"] == [ending.reason for ending in endings]

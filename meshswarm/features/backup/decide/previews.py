@@ -19,6 +19,8 @@ def _why_ending(view: View, row: Restore, preview: Preview) -> str:
         return "its node was removed"
     if node.description.low_volume_pool or node.description.low_disk:
         return f"{node.name} is low on disk space"
+    if node.description.ran_out_of_memory:  # else its killed tasks would restart, and grow again
+        return f"{node.name} has run out of memory"
     if not preview.source:
         keys = (member for member in view.members.values() if not member.is_removed)
         is_allowed = any(preview.is_under(key.access.previews) for key in keys)
