@@ -24,6 +24,7 @@ from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import PutStack
 from tests.support.build_projects import write
 from tests.support.previews import CI, PreviewWorld
+from tests.support.standby_world import A
 
 HOST = "pr-1.pre.example.org"
 SHOP = """
@@ -64,7 +65,7 @@ def as_preview(folder, text=SHOP, stored=(), **files):
     write(folder, {"compose.yaml": text, **PRIVATE, **files})
     world = PreviewWorld()
     project = evolve(find_project(str(folder), name="pr-1"), preview_host=HOST)
-    loaded, warnings = fitted(load(project), world.open(), stored)
+    loaded, warnings = fitted(load(project), world.open(), stored, A)
     check_command(PutStack(spec=loaded.spec), "ci", CI, world.view)
     return loaded, warnings
 
@@ -195,3 +196,12 @@ def test_run_sends_nothing_of_its_folder_to_a_preview(tmp_path):
     with pytest.raises(Conflict, match="pr-1 is a preview") as refusal:
         asyncio.run(spec_in_folder(client, loaded, evolve(USUAL, only={"pr-1_web"}), ignore))
     assert "meshswarm run pr-1_web COMMAND" in refusal.value.hint
+
+
+def test_a_service_gets_at_most_a_quarter_of_its_nodes_memory(tmp_path):
+    text = "services: {a: {image: w}, b: {image: w, mem_limit: 64m},"
+    text += " c: {image: w, mem_limit: 900g, mem_reservation: 800g, memswap_limit: -1}}"
+    a, b, c = (spec.task for spec in as_preview(tmp_path, text)[0].spec.services)
+    quarter = A.description.resources.memory_bytes // 4
+    assert [quarter, 64 << 20, quarter] == [task.limits.memory_bytes for task in (a, b, c)]
+    assert (quarter, None) == (c.reservations.memory_bytes, c.options.get("memswap_limit"))

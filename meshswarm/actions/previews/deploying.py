@@ -65,10 +65,11 @@ async def in_preview(client: Client, loaded: Loaded, tell: Tell) -> Loaded:
 
     :raises Denied: if the project asks for more than a preview may have.
     """
-    view = await client.read(Table.RESTORES, Table.SECRETS)
-    if (row := preview_named(view, loaded.spec.name)) is None or row.preview is None:
+    view = await client.read(Table.RESTORES, Table.SECRETS, Table.NODES)
+    row = preview_named(view, loaded.spec.name)
+    if row is None or row.node_id not in view.nodes:
         raise NotFound(f"the preview {loaded.spec.name} has ended", hint="meshswarm backup status")
-    loaded, warnings = fitted(loaded, row, view.secrets)
+    loaded, warnings = fitted(loaded, row, view.secrets, view.nodes[row.node_id])
     for spec in specs_of(loaded.spec):  # before any image is built
         check_spec(spec, row, Owners(view))
     if not row.is_opened:

@@ -16,15 +16,18 @@ from meshswarm.model.backup import Restore
 from meshswarm.model.databases import database_of
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.file import FileKind
+from meshswarm.model.node import Node
 from meshswarm.model.service import ServiceSpec
 from meshswarm.model.stack import StackSpec, specs_of
 from meshswarm.model.vitals import UPDATE
 from meshswarm.model.volume import Mount, MountKind
-from meshswarm.store.guards.previews import confined, in_own_network
+from meshswarm.store.guards.previews import confined, in_own_network, with_memory_limit
 from meshswarm.store.lookups.backups import data_name
 
 
-def fitted(loaded: Loaded, row: Restore, stored: Container[str]) -> tuple[Loaded, list[str]]:
+def fitted(
+    loaded: Loaded, row: Restore, stored: Container[str], node: Node
+) -> tuple[Loaded, list[str]]:
     """Return the project for this preview, with warnings. `stored` secrets keep their values."""
     assert row.preview is not None, "the opening is a preview"
     networked = [in_own_network(row, spec) for spec in loaded.spec.services]
@@ -36,6 +39,7 @@ def fitted(loaded: Loaded, row: Restore, stored: Container[str]) -> tuple[Loaded
     )
     stack = evolve(loaded.spec, services=tuple(services), jobs=tuple(jobs))
     stack = with_services(stack, partial(_own_service, row))
+    stack = with_services(stack, partial(with_memory_limit, node=node))
     files = tuple(_own_files(loaded, stored))
     # A settled project gets no standby.
     return evolve(loaded, spec=stack, files=files, is_settled=True), list(_warnings(stack, row))

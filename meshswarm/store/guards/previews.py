@@ -12,6 +12,7 @@ from meshswarm.model.access import Access, AccessRole
 from meshswarm.model.backup import LOWEST_PRIORITY, YIELDING, Restore, RestorePhase
 from meshswarm.model.entry import ENTRY
 from meshswarm.model.network import CLOSED, NetworkMode, NetworkUse
+from meshswarm.model.node import Node
 from meshswarm.model.placement import Placement
 from meshswarm.model.powers import grants_for
 from meshswarm.model.preview import MAX_HOSTS, PREVIEW, PreviewPolicy
@@ -26,8 +27,11 @@ from meshswarm.store.view import View
 
 HINT = "meshswarm help previews"
 
-_LEFT_OUT = ("logging", "mac_address", "cpu_rt_period", "cpu_rt_runtime", "blkio_config")
-"""The options that could send data out, or take the node's time from other stacks."""
+_LEFT_OUT = (
+    *("logging", "mac_address"),
+    *("cpu_rt_period", "cpu_rt_runtime", "blkio_config", "memswap_limit"),
+)
+"""The options that could send data out, or take the node's time or swap from other stacks."""
 
 
 def in_own_network(row: Restore, spec: ServiceSpec) -> ServiceSpec:
@@ -38,6 +42,15 @@ def in_own_network(row: Restore, spec: ServiceSpec) -> ServiceSpec:
     if not (mode or task.network_service or any(use.name != ENTRY for use in uses)):
         uses = (NetworkUse(name=f"{row.title}_default"), *uses)
     return evolve(spec, task=evolve(task, network_mode=mode, networks=uses))
+
+
+def with_memory_limit(spec: ServiceSpec, node: Node) -> ServiceSpec:
+    """Return the service with at most a quarter of the node's memory."""
+    task, share = spec.task, node.description.resources.memory_bytes // 4
+    limit = min(task.limits.memory_bytes or share, share)
+    reserved = evolve(task.reservations, memory_bytes=min(task.reservations.memory_bytes, limit))
+    task = evolve(task, limits=evolve(task.limits, memory_bytes=limit), reservations=reserved)
+    return evolve(spec, task=task)
 
 
 def confined(spec: ServiceSpec, row: Restore) -> ServiceSpec:
@@ -132,6 +145,11 @@ def _trespasses(
         yield f"may have no power over its host ({listed(sorted(powers))})"
     if spec != confined(spec, row):
         yield "must keep its replica, node, priority and networks, without ports or a standby"
+    node = owners.view.nodes.get(row.node_id)
+    total = node.description.resources.memory_bytes if node else 0
+    # The margin above a quarter keeps earlier revisions valid if the node reports a little less.
+    if total and not 0 < spec.task.limits.memory_bytes <= total // 3:
+        yield "needs a memory limit of at most a third of its node's memory"
     used = [named for named, _ in uses_of(spec) if named != ("network", ENTRY)]
     used += (("secret", name) for name in tls_secrets(spec))
     used += [("service", spec.task.main_service)] if spec.task.main_service else []

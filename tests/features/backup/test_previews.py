@@ -17,6 +17,7 @@ from meshswarm.model.backup import OPEN_MS, RestorePhase
 from meshswarm.model.file import FileKind, FileUse
 from meshswarm.model.job import JobSpec, Schedule
 from meshswarm.model.network import NetworkMode, NetworkUse, Port
+from meshswarm.model.resources import Resources
 from meshswarm.model.service import Mode
 from meshswarm.model.stack import StackSpec
 from meshswarm.model.volume import Mount, MountKind
@@ -25,7 +26,7 @@ from meshswarm.reports.problems.listing import problems_in, problems_of
 from meshswarm.store.command_access import check_command
 from meshswarm.store.commands import PutConfig, PutService, PutStack, RemoveStack, ScaleService
 from meshswarm.store.guards.own_stacks import own_view
-from meshswarm.store.guards.previews import confined
+from meshswarm.store.guards.previews import confined, with_memory_limit
 from meshswarm.store.handlers.backups import hold
 from meshswarm.store.lookups.backups import data_in
 from meshswarm.store.news import known_to
@@ -39,7 +40,7 @@ from tests.support.standby_world import A, B, stateful
 
 def db_of(row):
     spec = stateful(f"{row.title}_db", f"{row.title}_data", f"{row.title}_cache")
-    return confined(evolve(spec, stack=row.title), row)
+    return confined(with_memory_limit(evolve(spec, stack=row.title), A), row)
 
 
 def running():
@@ -129,6 +130,8 @@ TASKS = [
     {"networks": (), "network_mode": NetworkMode.BRIDGE},
     {"networks": (), "network_service": "shop_db"},
     {"constraints": ()},
+    {"limits": Resources()},
+    {"limits": Resources(memory_bytes=A.description.resources.memory_bytes // 2)},
     {"labels": route("Host(`shop.example.org`)")},
     {"labels": route("Host(`pr-2.pre.example.org`)")},
     {"labels": route("PathPrefix(`/`)")},
