@@ -21,6 +21,7 @@ READERS_OF_SIZES = {
     "control/scheduling/rebalance.py": "ranks nodes",
     "control/scheduling/score.py": "ranks nodes",
     "features/pools/decide/steps.py": "shows them",
+    "store/guards/previews.py": "derives the memory limit of a preview from them",
 }
 """The other modules that read the resources of a node, and why."""
 
