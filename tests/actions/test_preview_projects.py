@@ -1,4 +1,4 @@
-"""What a Compose file becomes in a preview."""
+"""A Compose file is fitted to a preview."""
 
 import asyncio
 import os

@@ -23,7 +23,7 @@ class Backups:
 
     @property
     def project(self) -> Project:
-        """What the folder says now."""
+        """Return the project as its folder has it now."""
         return self.ours.project
 
     def take(self, step: Step) -> Done:

@@ -69,7 +69,7 @@ class Life:
 
     @property
     def project(self) -> Project:
-        """What the folder says now."""
+        """Return the project as its folder has it now."""
         return self.ours.project
 
     def end(self) -> None:

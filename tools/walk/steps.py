@@ -60,7 +60,7 @@ WEIGHTS = {
     f"edit [page|page|no-page] {_PAGE}": 6,
     f"edit [page|page|no-page] {_PAGE}; edit [page|no-page] {_PAGE}; up -d": 6,
     "edit [version|variable]; up -d --build": 4,
-    # What the app does.
+    # The actions of the app.
     f"overwrite {_PAGE}": 3,
     "crash [{db}|{web}|{worker}]": 3,
     # Steps that Compose lacks.

@@ -50,7 +50,7 @@ class Twin:
 
     @property
     def project(self) -> Project:
-        """What the folder says now."""
+        """Return the project as its folder has it now."""
         return self.ours.project
 
     def on_node(self) -> Side:

@@ -54,7 +54,7 @@ class NodeEdits:
 
 @frozen(kw_only=True)
 class FolderEdits:
-    """What a deploy does for one folder."""
+    """The changes that a deploy makes for one folder."""
 
     volume: str
     folder: ProjectPath

@@ -58,7 +58,7 @@ TASK_ALLOWANCE, NODE_ALLOWANCE = (24 << 20, 64 << 10), (96 << 20, 512 << 10)
 """The bytes that may be sent beyond the ends of logs: at once, and then in each second."""
 
 WHOLE_READ_BYTES = 2 << 20
-"""What reading a whole log costs of the allowances, besides its new lines."""
+"""The share of the allowances that reading a whole log takes, besides its new lines."""
 
 READ_S = 60.0
 """How long the sending of one log may take in one round."""
@@ -79,7 +79,7 @@ class _OutOfStep(Exception):
 
 @define
 class _Sent:
-    """What is known of one task's copy."""
+    """The known state of one task's copy."""
 
     task_id: TaskId
     files: tuple[str, ...] = ()
