@@ -66,7 +66,8 @@ async def test_a_client_may_do_what_its_row_says_until_it_is_removed(tmp_path: P
                 watch = anna.watch(Table.CONFIGS)
                 await anext(watch)
                 await admin.propose(RemoveMember(member_id=ANNA.id))
-                with pytest.raises(Denied, match="the key of anna was removed"):
+                # A connection can end before its last words arrive. The watch then dials again.
+                with pytest.raises(Denied, match=r"the key of anna was removed|no manager knows"):
                     await anext(watch)
                 await until(lambda: not any(map(knows_anna, cluster.members)))
                 with pytest.raises(Denied, match="no manager knows the key of this client"):
