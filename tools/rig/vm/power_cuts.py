@@ -108,9 +108,10 @@ def cut_both() -> None:
     before, epoch = _rows(primary), _volume_group().epoch
     with _writer(primary).writing() as writer:
         _more_writes(writer)
+        expect(_volume_group().epoch, epoch)  # or the primary has stalled, and is the standby now
         _cut(*MACHINES)
     wait_until(_lost_primary, f"{primary.name} is down")
-    start(*MACHINES)
+    start(primary)  # alone, since a standby that is ready first rightly takes over
     _check_rows(primary, before, writer)
     expect(_volume_group().epoch, epoch)
 
