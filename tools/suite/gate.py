@@ -34,6 +34,10 @@ SEEDS |= {"witness": 10, "witness-postgres": 4, "placement": 300, "mirror": 150}
 APP_STEPS = ("cut-a", "cut-b", "cut-c", "network-cut", "release", "drain")
 """The steps with a rule that no test shows with real apps."""
 
+APP_PAIRS = (("wordpress", "gitea"), ("redmine", "shop"))
+"""Failovers gather all apps on one host. Four that start at once on two cores miss the rule about
+time, which compares each app with its own start."""
+
 NEWER_HOSTS = ("networks", "build", "images", "unlike_hosts", "disks", "registries")
 """The files of `tests/rig/` that depend most on the versions of Docker, buildx and nft."""
 
@@ -57,7 +61,10 @@ def parts() -> list[GatePart]:
     markers = "(gate_only or covered_by) and not (long or soak or servers)"
     more = replace(host_tests(markers, "tests/rig", "tests/docker"), name="more")
     on_one_engine = ("tests/docker/", "tests/agent/", "tests/compose/loading.py")
-    apps = Part("apps", ("-m", "tools.apps"), ("--step", *APP_STEPS))
+    apps = [
+        Part(" and ".join(pair), ("-m", "tools.apps"), ("--app", *pair, "--step", *APP_STEPS))
+        for pair in APP_PAIRS
+    ]
     seeds = [replace(simulator(world, count), yields=False) for world, count in SEEDS.items()]
     newer = (*BY_HOSTS, "-m", "not (long or soak or covered_by)", *_rig_files(*NEWER_HOSTS))
     hosts = Part("hosts", ("-m", "tools.rig.newest"), newer)
@@ -67,7 +74,7 @@ def parts() -> list[GatePart]:
         _on_servers("guide", 15, "tutorial", "first_server"),
         _on_servers("upgrade", 12, "upgrade", "over_ssh", "upgrade_power_cut"),
         _on_servers("faults", 15, "unhealthy_hosts", "chores", "witness", "mirror_memory"),
-        GatePart("apps", 26, [apps], (*SUPPORT, "tools/apps/")),
+        GatePart("apps", 26, apps, (*SUPPORT, "tools/apps/")),
         GatePart("seeds", 6, seeds, SUPPORT),
         GatePart("hosts", 8, [hosts], (*SUPPORT, *RIG, "tools/rig/newest.py")),
         GatePart("vm", 28, [vm], (*SUPPORT, MANUAL, "tools/rig/vm/")),
