@@ -151,8 +151,8 @@ def test_only_the_stacks_own_verdict_that_it_survives_is_a_promise(outcome, stac
         ({"back_s": None}, ["did not return by itself"]),
         ({"back_s": None, "is_judged": False}, []),
         (
-            {"back_s": 30.5},
-            ["worked again after 30.5 s; the verdict says 15 s, and its own start takes 5.0 s"],
+            {"back_s": 40.5},
+            ["worked again after 40.5 s; the verdict says 15 s, and its own start takes 5.0 s"],
         ),
         ({"promised": Promise(outage_s=None, loss_s=2)}, ["had no verdict that it survives"]),
         ({"writes": None}, ["could not be read"]),
@@ -167,7 +167,7 @@ def test_a_cut_breaks_the_promise_in_each_of_these_ways(changes, expected):
     cut = Measure(
         step="cut a",
         app="wp",
-        back_s=30,
+        back_s=40,
         writes=Writes(confirmed=9),
         promised=Promise(outage_s=15, loss_s=2),
         is_judged=True,

@@ -8,7 +8,7 @@ from attrs import field, frozen
 OWN_START = "Compose: crashed"
 """The step that measures how long an app itself needs to start after a crash."""
 
-SHARED_CORES = 1.5
+SHARED_CORES = 2
 """An outage may exceed the verdict and the app's own start by this factor. Under Compose, one
 server has the machine's cores, and after a cut two servers share them. The machine's speed also
 changes between the two measurements."""

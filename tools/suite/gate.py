@@ -35,8 +35,8 @@ APP_STEPS = ("cut-a", "cut-b", "cut-c", "network-cut", "release", "drain")
 """The steps with a rule that no test shows with real apps."""
 
 APP_PAIRS = (("wordpress", "gitea"), ("redmine", "shop"))
-"""Failovers gather all apps on one host. Four that start at once on two cores miss the rule about
-time, which compares each app with its own start."""
+"""Failovers gather all apps on one host. Four that start at once on two cores slow each other
+down, and the rule about time would then measure the machine."""
 
 NEWER_HOSTS = ("networks", "build", "images", "unlike_hosts", "disks", "registries")
 """The files of `tests/rig/` that depend most on the versions of Docker, buildx and nft."""
